@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 #: Keep this list short: `import *` loads every name in it, and some exports require Django or
 #: Flask.
 __all__ = ["LocalCluster", "LocalSentinel", "Server", "__version__"]
-_NAMES = {
+_EXPORTS_BY_MODULE = {
     "clustrio.node.version": ("__version__",),
     "clustrio.tools.cache.cache": ("Cache",),
     "clustrio.tools.cache.django_backend": ("DjangoCache",),
@@ -76,17 +76,17 @@ _NAMES = {
     "clustrio.tools.local.sentinel": ("LocalSentinel",),
     "clustrio.tools.local.server": ("Server",),
 }
-_MODULES = {name: module for module, names in _NAMES.items() for name in names}
+_MODULE_BY_EXPORT = {name: module for module, names in _EXPORTS_BY_MODULE.items() for name in names}
 
 
 def __getattr__(name: str) -> object:
     """Import public names such as `clustrio.LocalCluster` lazily, on first access."""
-    if name in _MODULES:
+    if name in _MODULE_BY_EXPORT:
         from importlib import import_module
 
-        return getattr(import_module(_MODULES[name]), name)
+        return getattr(import_module(_MODULE_BY_EXPORT[name]), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
 def __dir__() -> list[str]:
-    return sorted({*__all__, *_MODULES})
+    return sorted({*__all__, *_MODULE_BY_EXPORT})

@@ -1,6 +1,14 @@
 """Unstable API for the built-in modules. Any release may change or remove these names."""
 
-from ..node.core import HashValue, Vectors, add_bits, compare_rows_with, has_bits, hash32, hash64
+from ..node.core import (
+    HashValue,
+    Vectors,
+    bloom_add,
+    bloom_contains,
+    dot_products_with_rows,
+    hash32,
+    hash64,
+)
 from ..node.data.module_types import PackedValue, size_of
 from ..node.extensions.budget import OverBudgetError
 from ..node.extensions.databases import delete_keys, filter_expired_keys, key_names, own_slot_count
@@ -15,12 +23,12 @@ __all__ = [
     "OverBudgetError",
     "PackedValue",
     "Vectors",
-    "add_bits",
-    "compare_rows_with",
+    "bloom_add",
+    "bloom_contains",
     "compile_glob",
     "delete_keys",
+    "dot_products_with_rows",
     "filter_expired_keys",
-    "has_bits",
     "hash32",
     "hash64",
     "index_update_budget",

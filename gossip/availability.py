@@ -24,21 +24,21 @@ as a reply. With `cluster-join`, a primary that the others have forgotten is als
 
 In REJOINING, a primary waits to find out whether another node has taken its slots: 2 s after
 startup, and clamp(timeout, 0.5 s, 5 s) after being in a minority. It skips the wait once a majority
-promises that it hasn't been and won't be replaced (see `promises`). It never leaves that phase
-while a claim to its slots is unconfirmed (see `claims.must_confirm_claim`), or during a manual
-failover.
+promises that it hasn't been and won't be replaced (see `no_failover_promises`). It never leaves
+that phase while a claim to its slots is unconfirmed (see `claims.must_confirm_claim`), or during a
+manual failover.
 """
 
 from collections.abc import Mapping
 from typing import Final
 
-from . import events, former_voters, links, outputs, promises, reasons, succession
+from . import events, former_voters, links, no_failover_promises, outputs, reasons, succession
 from .failover_state import Phase
 from .reasons import UnhealthyReason
 from .state import ALL_SLOTS, ClusterState, Node
 from .turn import GossipTurn
 
-WRITABLE_DELAY_MS: Final = 2_000
+STARTUP_WRITABLE_DELAY_MS: Final = 2_000
 
 _PHASES_WITHOUT_MAJORITY: Final = frozenset((Phase.STARTING, Phase.AWAITING_MAJORITY))
 _PHASES_EXCEPT_FENCED: Final = frozenset(Phase) - {Phase.FENCED}
@@ -46,8 +46,8 @@ _PHASES_EXCEPT_FENCED: Final = frozenset(Phase) - {Phase.FENCED}
 _PHASE_TRANSITIONS: Final[Mapping[Phase, frozenset[Phase]]] = {
     Phase.STARTING: _PHASES_EXCEPT_FENCED,
     Phase.AWAITING_MAJORITY: _PHASES_EXCEPT_FENCED,
-    Phase.COMPARING: _PHASES_EXCEPT_FENCED,
-    Phase.YIELDING: _PHASES_EXCEPT_FENCED,
+    Phase.COMPARING_DATA: _PHASES_EXCEPT_FENCED,
+    Phase.YIELDING_TO_REPLICA: _PHASES_EXCEPT_FENCED,
     Phase.REJOINING: _PHASES_WITHOUT_MAJORITY | {Phase.SERVING},
     Phase.SERVING: _PHASES_WITHOUT_MAJORITY | {Phase.FENCED},
     Phase.FENCED: _PHASES_WITHOUT_MAJORITY | {Phase.SERVING},
@@ -57,22 +57,22 @@ _PHASE_TRANSITIONS: Final[Mapping[Phase, frozenset[Phase]]] = {
 def enter_phase(turn: GossipTurn, phase: Phase) -> None:
     """Change the phase, and apply the consequences."""
     state, old = turn.state, turn.state.availability.phase
-    if phase is old or not turn.require(
+    if phase is old or not turn.assert_rule(
         phase in _PHASE_TRANSITIONS[old], "phases follow the diagram"
     ):
         return
     state.availability.phase = phase
     if phase is Phase.SERVING:
-        promises.on_serving_resumed(state)
+        no_failover_promises.on_serving_resumed(state)
     if Phase.FENCED in (old, phase):
-        state.fence.election_seen_at = None
+        state.fencing.election_seen_at = None
         if not state.availability.serves_clients:
-            state.fence.last_contact_at, state.fence.unconfirmed_since = turn.now, None
+            state.fencing.last_contact_at, state.fencing.unconfirmed_since = turn.now, None
         turn.emit(events.WritesHeld(phase is Phase.FENCED))
     turn.request_change(outputs.PhaseChanged(phase))
 
 
-def update(turn: GossipTurn) -> None:
+def update_availability(turn: GossipTurn) -> None:
     """Reevaluate the phase and the slot coverage. `fencing` switches between SERVING and FENCED."""
     state, was_ok = turn.state, turn.state.is_ok
     phase, reason = _next_phase(turn), _coverage_failure_reason(turn)
@@ -98,10 +98,10 @@ def _next_phase(turn: GossipTurn) -> Phase:
         # check to see that.
         availability.last_in_minority_at = now
     if not _has_majority(turn):
-        if not state.owners or _is_starting(turn):
+        if not state.slot_owners or _is_awaiting_startup_replies(turn):
             return Phase.STARTING
         availability.last_in_minority_at = now
-        promises.on_minority(state)
+        no_failover_promises.on_minority(state)
         return Phase.AWAITING_MAJORITY
     if availability.must_compare_data:
         if (
@@ -114,12 +114,12 @@ def _next_phase(turn: GossipTurn) -> Phase:
         return availability.phase
     if state.unconfirmed_claims:
         return Phase.REJOINING
-    if state.manual is not None and state.manual.replica_id is not None:
+    if state.manual_failover is not None and state.manual_failover.replica_id is not None:
         # The replica may already have won, even if its claim hasn't arrived.
         return Phase.REJOINING
-    if _has_just_started(turn) or is_in_rejoin_delay(turn):
-        promises.request_promises(turn)
-        if not promises.has_majority_of_promises(turn):
+    if _is_in_startup_delay(turn) or is_in_rejoin_delay(turn):
+        no_failover_promises.request_promises(turn)
+        if not no_failover_promises.has_majority_of_promises(turn):
             return Phase.REJOINING
     return Phase.SERVING
 
@@ -127,7 +127,7 @@ def _next_phase(turn: GossipTurn) -> Phase:
 def skip_startup_delay(state: ClusterState, now: int) -> None:
     """Skip the startup delay in a new cluster, where no node can have taken our slots."""
     availability = state.availability
-    availability.started_at = now - WRITABLE_DELAY_MS
+    availability.started_at = now - STARTUP_WRITABLE_DELAY_MS
     availability.awaiting_replies_since, availability.must_compare_data = None, False
     skip_rejoin_delay(state)
 
@@ -150,11 +150,11 @@ def on_stall_ended(turn: GossipTurn, stall_ms: int) -> None:
     if stall_ms <= turn.config.node_timeout_ms or not state.is_voter(state.myself):
         return
     state.availability.awaiting_replies_since = turn.now
-    promises.on_minority(state)
-    update(turn)
+    no_failover_promises.on_minority(state)
+    update_availability(turn)
     for voter in list(state.voters.values()):
         if voter.is_linked:
-            turn.close_link(voter.link, reasons.LinkCloseReason.STALE)
+            turn.close_link(voter.outbound_link, reasons.LinkCloseReason.STALE)
             state.start_awaiting_pong(voter, turn.now)
             links.connect_if_due(turn, voter)
 
@@ -164,10 +164,12 @@ def _has_majority(turn: GossipTurn) -> bool:
     if (
         not state.has_quorum
         or _is_awaiting_majority_replies(turn)
-        or not former_voters.has_former_majorities(state)
+        or not former_voters.reaches_former_majorities(state)
     ):
         return False
-    return not (state.myself.slot_mask and turn.now < max(state.own_bans.values(), default=0))
+    return not (
+        state.myself.slot_mask and turn.now < max(state.bans_against_myself.values(), default=0)
+    )
 
 
 def _is_awaiting_majority_replies(turn: GossipTurn) -> bool:
@@ -187,12 +189,12 @@ def _is_awaiting_majority_replies(turn: GossipTurn) -> bool:
     return replied_count < state.quorum
 
 
-def _is_starting(turn: GossipTurn) -> bool:
+def _is_awaiting_startup_replies(turn: GossipTurn) -> bool:
     """Return whether replies are only missing because this node has just started."""
     since = turn.state.availability.awaiting_replies_since
     if since is None or since != turn.state.availability.started_at:
         return False
-    return turn.state.has_quorum and turn.now - since < WRITABLE_DELAY_MS
+    return turn.state.has_quorum and turn.now - since < STARTUP_WRITABLE_DELAY_MS
 
 
 def _coverage_failure_reason(turn: GossipTurn) -> UnhealthyReason | None:
@@ -200,7 +202,7 @@ def _coverage_failure_reason(turn: GossipTurn) -> UnhealthyReason | None:
     if turn.config.require_full_coverage:
         if turn.state.assigned_slots != ALL_SLOTS:
             return UnhealthyReason.UNASSIGNED_SLOTS
-        if any(map(has_unavailable_slots, turn.state.owners.values())):
+        if any(map(has_unavailable_slots, turn.state.slot_owners.values())):
             return UnhealthyReason.FAILED_SLOTS
     return None
 
@@ -213,10 +215,10 @@ def has_unavailable_slots(owner: Node) -> bool:
     return owner.is_failed and not owner.is_fast_failure
 
 
-def _has_just_started(turn: GossipTurn) -> bool:
+def _is_in_startup_delay(turn: GossipTurn) -> bool:
     started_at = turn.state.availability.started_at
     age_ms = 0 if started_at is None else turn.now - started_at
-    return turn.state.myself.is_primary and age_ms < WRITABLE_DELAY_MS
+    return turn.state.myself.is_primary and age_ms < STARTUP_WRITABLE_DELAY_MS
 
 
 def is_in_rejoin_delay(turn: GossipTurn) -> bool:
@@ -224,4 +226,4 @@ def is_in_rejoin_delay(turn: GossipTurn) -> bool:
     minority_at = turn.state.availability.last_in_minority_at
     if not turn.state.myself.is_primary or minority_at is None:
         return False
-    return turn.now - minority_at < promises.rejoin_delay_ms(turn.config)
+    return turn.now - minority_at < no_failover_promises.rejoin_delay_ms(turn.config)

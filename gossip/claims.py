@@ -24,7 +24,7 @@ A claim's epoch and slots come from the same packet, and are accepted or rejecte
 
 from . import events, open_slots, outputs, reasons
 from .epochs import raise_current_epoch
-from .manual_failover import PRIMARY_MARGIN_MS
+from .manual_failover import PRIMARY_EXTRA_PAUSE_MS
 from .messages import Update
 from .packets import send_ping
 from .roles import become_replica, record_role, resolve_chained_replication, set_shard_id
@@ -52,10 +52,10 @@ def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -
         for former_id in turn.assign_slots(taken, claimer):
             former = state.nodes[former_id]
             if not former.slot_mask and former.shard_id == claimer.shard_id:
-                open_slots.redirect_to_successor(turn, former, claimer)
+                open_slots.retarget_migrations_to_successor(turn, former, claimer)
         # If a crash loses this change, a claimer with a greater epoch simply wins again. Any other
         # claimer wouldn't, so sync in that case.
-        turn.save(sync=taken_from_me != 0 and config_epoch <= myself.config_epoch)
+        turn.schedule_save(sync=taken_from_me != 0 and config_epoch <= myself.config_epoch)
         turn.emit(events.SlotsTaken(claimer.node_id, mask_to_bitmap(taken), config_epoch))
         # Our own election may have been waiting for the claimer's election to finish.
         turn.must_check_election = turn.must_check_election or state.election is not None
@@ -63,7 +63,7 @@ def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -
     # took from us.
     may_follow = turn.config.allow_replica_migration or taken_from_our_primary == claimed
     is_successor = claimer.shard_id == myself.shard_id
-    may_follow = is_successor or (may_follow and turn.config.follows_other_shards)
+    may_follow = is_successor or (may_follow and turn.config.may_auto_change_shard)
     if (
         our_primary is not None
         and taken_from_our_primary
@@ -79,10 +79,10 @@ def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -
         _follow_successor(turn, claimer)
         return
     is_split = taken_from_me and myself.slot_mask and is_successor
-    if is_split and turn.config.follows_other_shards:
+    if is_split and turn.config.may_auto_change_shard:
         set_shard_id(turn, myself, new_node_id(turn.rng))
-        turn.save(sync=True)
-        turn.must_announce = True
+        turn.schedule_save(sync=True)
+        turn.must_broadcast_pong = True
     resolve_chained_replication(turn)
     if dirty and myself.is_primary:
         turn.request_change(outputs.DeleteKeys(mask_to_bitmap(dirty)))
@@ -102,10 +102,10 @@ def _has_only_released_or_migrating_slots(turn: GossipTurn) -> bool:
 
 def _follow_successor(turn: GossipTurn, successor: Node) -> None:
     """Become a replica of a successor that hasn't claimed all the slots of this shard."""
-    myself, manual = turn.state.myself, turn.state.manual
+    myself, manual = turn.state.myself, turn.state.manual_failover
     if myself.is_replica:
         become_replica(turn, successor, reasons.RoleChangeReason.PRIMARY_LOST_LAST_SLOT)
-    elif manual is None or turn.now >= manual.ends_at - PRIMARY_MARGIN_MS:
+    elif manual is None or turn.now >= manual.ends_at - PRIMARY_EXTRA_PAUSE_MS:
         # The successor already serves these slots. They can only remain assigned to this node while
         # a manual failover pauses its writes.
         turn.assign_slots(myself.slot_mask, None)
@@ -126,7 +126,7 @@ def must_confirm_claim(
     `availability` and `fencing`.
     """
     myself, unconfirmed = turn.state.myself, turn.state.unconfirmed_claims
-    if turn.config.is_bus_authenticated or (link is not None and link is claimer.link):
+    if turn.config.is_bus_authenticated or (link is not None and link is claimer.outbound_link):
         unconfirmed.pop(claimer.node_id, None)
         return False
     if not bitmap_to_mask(slots) & myself.slot_mask or config_epoch <= myself.config_epoch:
@@ -146,7 +146,7 @@ def on_tick(turn: GossipTurn) -> None:
     """Stop waiting for a successor's remaining claims, and drop obsolete unconfirmed claims."""
     state, myself = turn.state, turn.state.myself
     if state.migrating_to and _has_only_released_or_migrating_slots(turn):
-        for owner in state.owners.values():
+        for owner in state.slot_owners.values():
             if owner.shard_id == myself.shard_id and owner.config_epoch > myself.config_epoch:
                 _follow_successor(turn, owner)
                 break
@@ -162,13 +162,13 @@ def _slots_won_by_claim(turn: GossipTurn, claimer: Node, config_epoch: int, clai
     if not newly_claimed:
         return 0
     won = newly_claimed & (state.unclaimed_slots | ~state.assigned_slots)
-    for owner in state.owners.values():
+    for owner in state.slot_owners.values():
         if owner.config_epoch < config_epoch:
             won |= owner.slot_mask & newly_claimed
             _redirect_imports_to_successor(turn, owner, claimer, newly_claimed)
     handed_over = newly_claimed & _slots_migrating_to_claimer(turn, claimer)
     if config_epoch != state.myself.config_epoch:
-        handed_over &= turn.withheld_mask
+        handed_over &= turn.unadvertised_slot_mask
     won |= handed_over
     return won
 
@@ -204,10 +204,10 @@ def _redirect_imports_to_successor(
 
 
 def _slots_with_keys(turn: GossipTurn, mask: int) -> int:
-    return sum(1 << slot for slot in slots_in(mask) if turn.local.keys_in_slot(slot))
+    return sum(1 << slot for slot in slots_in(mask) if turn.local_data.count_keys_in_slot(slot))
 
 
-def on_update(turn: GossipTurn, sender: Node, message: Update) -> None:
+def on_update_packet(turn: GossipTurn, sender: Node, message: Update) -> None:
     """Handle an UPDATE, in which a member reports the slots that another node owns."""
     state = turn.state
     node = state.maybe_member(message.node_id)
@@ -234,7 +234,7 @@ def on_update(turn: GossipTurn, sender: Node, message: Update) -> None:
     record_role(turn, node, None)
     node.config_epoch = message.config_epoch
     raise_current_epoch(turn, message.config_epoch)
-    turn.save(sync=True)
+    turn.schedule_save(sync=True)
     on_claim(turn, node, message.config_epoch, message.slots)
 
 
@@ -251,7 +251,7 @@ def send_updates(
         bitmap_to_mask(slots) | (0 if primary is None else primary.slot_mask)
     ) & ~state.unclaimed_slots
     count = 0
-    for owner in list(state.owners.values()):
+    for owner in list(state.slot_owners.values()):
         if owner is node or owner.config_epoch <= config_epoch or not owner.slot_mask & claimed:
             continue
         if count >= MAX_UPDATES_PER_HEARTBEAT:
@@ -266,7 +266,7 @@ def send_update(turn: GossipTurn, node: Node, owner: Node, link: Link | None) ->
     """Send `node` an UPDATE with the slots of `owner`, omitting unclaimed or withheld slots."""
     mask = owner.slot_mask & ~turn.state.unclaimed_slots
     if owner is turn.state.myself:
-        mask &= ~turn.withheld_mask
+        mask &= ~turn.unadvertised_slot_mask
     update = Update(turn.header(), owner.config_epoch, owner.node_id, mask_to_bitmap(mask))
     if link is not None:
         turn.send_on(link, update)

@@ -25,16 +25,16 @@ def on_collision(turn: GossipTurn, peer: Node) -> None:
     if not must_take_new_epoch(turn, peer):
         turn.emit(events.EpochCollision(peer.node_id, myself.config_epoch, moves=False))
         return
-    if state.collision is None:
-        state.collision = Collision(
-            peer.node_id, epochs.greatest_epoch(turn) + 1 + _epochs_to_skip(turn)
+    if state.epoch_collision is None:
+        state.epoch_collision = Collision(
+            peer.node_id, epochs.greatest_epoch(turn) + 1 + _epoch_skip_count(turn)
         )
     on_tick(turn)
 
 
 def on_tick(turn: GossipTurn) -> None:
     """Take the new epoch once it's granted, unless the collision has ended in another way."""
-    state, myself, collision = turn.state, turn.state.myself, turn.state.collision
+    state, myself, collision = turn.state, turn.state.myself, turn.state.epoch_collision
     if collision is None:
         return
     peer = state.maybe_member(collision.peer_id)
@@ -42,7 +42,7 @@ def on_tick(turn: GossipTurn) -> None:
         peer is not None and _has_epoch_collision(myself, peer) and must_take_new_epoch(turn, peer)
     )
     if not is_still_needed or collision.epoch <= myself.config_epoch:
-        state.collision = None
+        state.epoch_collision = None
         return
     if epochs.is_epoch_frozen(turn):
         return
@@ -51,7 +51,7 @@ def on_tick(turn: GossipTurn) -> None:
     )
     if isinstance(grant, Refused):
         return
-    state.collision = None
+    state.epoch_collision = None
     turn.emit(events.EpochCollision(collision.peer_id, myself.config_epoch, moves=True))
     if grant is None:
         epochs.take_next_epoch(turn, GrantReason.NO_SLOTS)
@@ -63,10 +63,10 @@ def _has_epoch_collision(myself: Node, peer: Node) -> bool:
     return peer.config_epoch == myself.config_epoch and peer.is_primary and myself.is_primary
 
 
-def _epochs_to_skip(turn: GossipTurn) -> int:
+def _epoch_skip_count(turn: GossipTurn) -> int:
     """Return how many epochs to skip, so that the nodes of a new cluster reserve different ones."""
     myself = turn.state.myself
-    owners = turn.state.owners.values()
+    owners = turn.state.slot_owners.values()
     return sum(
         _has_epoch_collision(myself, owner) and owner.node_id < myself.node_id for owner in owners
     )
@@ -74,7 +74,7 @@ def _epochs_to_skip(turn: GossipTurn) -> int:
 
 def must_take_new_epoch(turn: GossipTurn, peer: Node) -> bool:
     """Return whether this node, rather than the peer, takes a new epoch after a collision."""
-    myself, own_offset = turn.state.myself, turn.local.offset()
-    if peer.shard_id == myself.shard_id and peer.offset != own_offset:
-        return own_offset > peer.offset
+    myself, own_offset = turn.state.myself, turn.local_data.replication_offset()
+    if peer.shard_id == myself.shard_id and peer.replication_offset != own_offset:
+        return own_offset > peer.replication_offset
     return myself.node_id < peer.node_id

@@ -30,10 +30,10 @@ from .storage import new_node_id
 from .turn import GossipTurn
 
 OK: Final = commands.Done()
-NOT_A_PRIMARY: Final = commands.Refused("Target node is not a master")
+NOT_A_PRIMARY_ERROR: Final = commands.Refused("Target node is not a master")
 #: Redis accepts a successor's claim immediately, and then rejects SETSLOT as a replica. Finishing
 #: an import would take a new epoch, with which this node would win back its successor's slots.
-_MAYBE_REPLACED: Final = commands.Refused(
+_MAYBE_REPLACED_ERROR: Final = commands.Refused(
     "This primary may have been replaced. Try again after the node timeout"
 )
 
@@ -81,7 +81,7 @@ def _replicate(turn: GossipTurn, request: commands.Replicate) -> commands.Comman
         return commands.Refused("Can't replicate myself")
     if node.is_replica:
         return commands.Refused("I can only replicate a master, not a replica.")
-    if myself.is_primary and (myself.slot_mask or turn.local.total_key_count()):
+    if myself.is_primary and (myself.slot_mask or turn.local_data.total_key_count()):
         return commands.Refused(
             "To set a master the node must be empty and without assigned slots."
         )
@@ -92,15 +92,15 @@ def _replicate(turn: GossipTurn, request: commands.Replicate) -> commands.Comman
 def _replicate_no_one(turn: GossipTurn) -> commands.CommandResult:
     """Turn a replica into an empty primary in a new shard."""
     if turn.state.myself.is_replica:
-        _leave_primary(turn)
+        _stop_following_primary(turn)
         turn.state.myself.shard_id = new_node_id(turn.rng)
-        turn.changed(sync=True)
+        turn.schedule_save_and_health_check(sync=True)
         # The node may be stopped before its next heartbeats, since it no longer holds any data.
-        turn.must_announce = True
+        turn.must_broadcast_pong = True
     return OK
 
 
-def _leave_primary(turn: GossipTurn) -> None:
+def _stop_following_primary(turn: GossipTurn) -> None:
     end_manual_failover(turn, reasons.ManualFailoverEndReason.RESET)
     end_election(turn, reasons.ElectionEndReason.ROLE_CHANGED)
     if turn.state.myself.is_replica:
@@ -110,9 +110,9 @@ def _leave_primary(turn: GossipTurn) -> None:
 
 def _reset(turn: GossipTurn, request: commands.Reset) -> commands.CommandResult:
     state, myself = turn.state, turn.state.myself
-    if myself.is_primary and turn.local.total_key_count():
+    if myself.is_primary and turn.local_data.total_key_count():
         return commands.Refused("CLUSTER RESET can't be called with master nodes containing keys")
-    _leave_primary(turn)
+    _stop_following_primary(turn)
     open_slots.clear_open_slots(turn)
     if state.assigned_slots:
         turn.assign_slots(state.assigned_slots, None)
@@ -120,11 +120,11 @@ def _reset(turn: GossipTurn, request: commands.Reset) -> commands.CommandResult:
         remove_node(turn, node)
     state.banned_until.clear()
     if request.hard:
-        epochs.reset(state)
-        state.rename(myself, new_node_id(turn.rng))
+        epochs.reset_epochs(state)
+        state.change_node_id(myself, new_node_id(turn.rng))
         myself.shard_id = new_node_id(turn.rng)
         turn.request_change(outputs.NodeIdChanged(myself.node_id))
-    turn.changed(sync=True)
+    turn.schedule_save_and_health_check(sync=True)
     return OK
 
 
@@ -136,14 +136,14 @@ def _unknown_node_error(node_id: NodeId) -> commands.Refused:
 
 
 def _add_slots(turn: GossipTurn, request: commands.AddSlots) -> commands.CommandResult:
-    return _set_owner(turn, request.slots, turn.state.myself)
+    return _set_slots_owner(turn, request.slots, turn.state.myself)
 
 
 def _del_slots(turn: GossipTurn, request: commands.DelSlots) -> commands.CommandResult:
-    return _set_owner(turn, request.slots, None)
+    return _set_slots_owner(turn, request.slots, None)
 
 
-def _set_owner(
+def _set_slots_owner(
     turn: GossipTurn, slots: tuple[int, ...], owner: Node | None
 ) -> commands.CommandResult:
     state = turn.state
@@ -171,11 +171,11 @@ def _set_owner(
 
 
 def _flush_slots(turn: GossipTurn, request: commands.FlushSlots) -> commands.CommandResult:
-    if turn.local.total_key_count():
+    if turn.local_data.total_key_count():
         return commands.Refused("DB must be empty to perform CLUSTER FLUSHSLOTS.")
     if turn.state.myself.slot_mask:
         turn.assign_slots(turn.state.myself.slot_mask, None)
-    turn.changed()
+    turn.schedule_save_and_health_check()
     return OK
 
 
@@ -189,10 +189,10 @@ def _setslot_migrating(
     if refusal is not None:
         return refusal
     if slot not in state.migrating_to:
-        state.withheld_slots.discard(slot)
+        state.unadvertised_slots.discard(slot)
     state.migrating_to[slot] = request.node_id
     # If a power failure erased the mark, this node would recreate the keys that it has migrated.
-    turn.save(sync=True)
+    turn.schedule_save(sync=True)
     return _finish_setslot(turn)
 
 
@@ -206,7 +206,7 @@ def _setslot_importing(
     if refusal is not None:
         return refusal
     if state.unconfirmed_claims:
-        return _MAYBE_REPLACED
+        return _MAYBE_REPLACED_ERROR
     state.importing_from[slot] = request.node_id
     return _finish_setslot(turn)
 
@@ -226,7 +226,7 @@ def _check_can_open_slot(
     node = turn.state.maybe_member(node_id)
     if node is None:
         return commands.Refused(f"I don't know about node {node_id}")
-    return NOT_A_PRIMARY if node.is_replica else None
+    return NOT_A_PRIMARY_ERROR if node.is_replica else None
 
 
 def _setslot_stable(turn: GossipTurn, request: commands.SetSlotStable) -> commands.CommandResult:
@@ -247,27 +247,27 @@ def _setslot_node(turn: GossipTurn, request: commands.SetSlotNode) -> commands.C
     if node is None:
         return _unknown_node_error(request.node_id)
     if node.is_replica:
-        return NOT_A_PRIMARY
+        return NOT_A_PRIMARY_ERROR
     was_mine = state.owner_of(slot) is myself
-    if was_mine and node is not myself and turn.local.keys_in_slot(slot):
+    if was_mine and node is not myself and turn.local_data.count_keys_in_slot(slot):
         return commands.Refused(
             f"Can't assign hashslot {slot} to a different node "
             "while I still hold keys for this hash slot."
         )
-    if not turn.local.keys_in_slot(slot):
+    if not turn.local_data.count_keys_in_slot(slot):
         state.migrating_to.pop(slot, None)
     was_importing = slot in state.importing_from
     if node is myself and was_importing and epochs.is_epoch_frozen(turn):
         return slot_handover.HANDOVER_IN_PROGRESS_ERROR
     if node is myself and was_importing and state.unconfirmed_claims:
-        return _MAYBE_REPLACED
+        return _MAYBE_REPLACED_ERROR
     if node is myself:
         state.importing_from.pop(slot, None)
     turn.assign_slots(1 << slot, node)
     if was_mine and node.config_epoch <= myself.config_epoch:
         # The new owner's epoch isn't known to be greater than ours. Sync, so that we don't claim
         # the slot again after a crash.
-        turn.save(sync=True)
+        turn.schedule_save(sync=True)
     if was_mine and not myself.slot_mask and turn.config.allow_replica_migration:
         become_replica(turn, node, reasons.RoleChangeReason.LOST_LAST_SLOT)
     if node is myself and was_importing:
@@ -286,7 +286,7 @@ def _check_setslot_allowed(turn: GossipTurn) -> commands.Refused | None:
 
 def _finish_setslot(turn: GossipTurn) -> commands.CommandResult:
     turn.report_open_slots()
-    turn.changed()
+    turn.schedule_save_and_health_check()
     return OK
 
 
@@ -298,7 +298,7 @@ def _claim_slots_with_keys(
         return OK
     slots_to_claim = 0
     for slot in slots_in(((1 << 16_384) - 1) & ~myself.slot_mask):
-        if slot in state.importing_from or not turn.local.keys_in_slot(slot):
+        if slot in state.importing_from or not turn.local_data.count_keys_in_slot(slot):
             continue
         owner = state.owner_of(slot)
         if owner is None:
@@ -333,7 +333,7 @@ def _set_config_epoch(turn: GossipTurn, request: commands.SetConfigEpoch) -> com
     if myself.config_epoch != 0:
         return commands.Refused("Node config epoch is already non-zero")
     epochs.take_config_epoch(turn, epochs.EpochGrant(request.epoch, epochs.GrantReason.OVERRIDE))
-    turn.changed(sync=True)
+    turn.schedule_save_and_health_check(sync=True)
     return OK
 
 
@@ -354,15 +354,17 @@ def _failover(turn: GossipTurn, request: commands.Failover) -> commands.CommandR
             "This replica has none of its shard's data. Wait for it to sync, or use "
             "CLUSTER FAILOVER TAKEOVER to promote it without the data"
         )
-    manual_failover.start(turn, force=request.force, empty_at_offset=request.empty_at_offset)
+    manual_failover.start(
+        turn, force=request.force, empty_at_offset=request.primary_empty_at_offset
+    )
     return OK
 
 
 def _has_no_shard_data(turn: GossipTurn, primary: Node) -> bool:
     """Return whether this replica has neither synced with its shard nor any of its keys."""
-    local = turn.local
-    has_synced = local.offset() > 0 or local.primary_silence_ms() is not None
-    return not has_synced and not any(map(local.keys_in_slot, slots_in(primary.slot_mask)))
+    local = turn.local_data
+    has_synced = local.replication_offset() > 0 or local.primary_silence_ms() is not None
+    return not has_synced and not any(map(local.count_keys_in_slot, slots_in(primary.slot_mask)))
 
 
 # ---- other requests ------------------------------------------------------------------------------
@@ -382,12 +384,12 @@ def _count_failure_reports(
 def _publish(turn: GossipTurn, request: commands.PublishToNodes) -> commands.CommandResult:
     message = Publish(turn.header(), request.channel, request.message, request.sharded)
     shard_id = turn.state.myself.shard_id
-    for node in turn.state.members():
+    for node in turn.state.other_members():
         is_recipient = not request.sharded or node.shard_id == shard_id
         # Only use the outbound link. Later messages use it too, and could overtake this one if it
         # went another way. A link that is still connecting sends the message once it's established.
-        if is_recipient and node.link is not None:
-            turn.send_on(node.link, message)
+        if is_recipient and node.outbound_link is not None:
+            turn.send_on(node.outbound_link, message)
     return OK
 
 
@@ -398,10 +400,10 @@ def _drop_packet_types(
     return OK
 
 
-def _close_on_drop(
+def _set_close_link_on_drop(
     turn: GossipTurn, request: commands.CloseLinkOnPacketDrop
 ) -> commands.CommandResult:
-    turn.state.closes_link_on_drop = request.closes
+    turn.state.closes_link_on_drop = request.is_enabled
     return OK
 
 
@@ -409,10 +411,10 @@ def _kill_links(turn: GossipTurn, request: commands.KillLinks) -> commands.Comma
     node = turn.state.nodes.get(request.node_id)
     if node is None:
         return _unknown_node_error(request.node_id)
-    if request.to_node:
-        turn.close_link(node.link, reasons.LinkCloseReason.KILLED)
-    if request.from_node:
-        turn.close_link(node.inbound, reasons.LinkCloseReason.KILLED)
+    if request.kills_outbound:
+        turn.close_link(node.outbound_link, reasons.LinkCloseReason.KILLED)
+    if request.kills_inbound:
+        turn.close_link(node.inbound_link, reasons.LinkCloseReason.KILLED)
     return OK
 
 
@@ -440,7 +442,7 @@ _COMMAND_HANDLERS: Final[dict[type, Callable[..., commands.CommandResult]]] = {
     commands.BecomeShardPrimary: durable_shard.become_shard_primary,
     commands.FollowShardPrimary: durable_shard.follow_shard_primary,
     commands.DropPacketTypes: _drop_packet_types,
-    commands.CloseLinkOnPacketDrop: _close_on_drop,
+    commands.CloseLinkOnPacketDrop: _set_close_link_on_drop,
     commands.KillLinks: _kill_links,
     commands.ClaimSlotsWithKeys: _claim_slots_with_keys,
     commands.ProposeEpoch: slot_handover.propose_epoch,

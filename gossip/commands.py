@@ -107,7 +107,7 @@ class Failover:
     force: bool = False
     takeover: bool = False
     #: An offset at which the primary is known to have no keys, so there is nothing to wait for.
-    empty_at_offset: int | None = None
+    primary_empty_at_offset: int | None = None
 
 
 @frozen
@@ -138,7 +138,7 @@ class SendShardMessage:
     """Send a `ShardMessage` to a node; refused if there is no link to it."""
 
     node_id: NodeId
-    text: bytes
+    payload: bytes
 
 
 @frozen
@@ -147,7 +147,7 @@ class ProbeAddress:
 
     ip: str
     cport: int
-    text: bytes
+    payload: bytes
     #: Unanswered probes are closed after this timeout.
     timeout_ms: int
 
@@ -157,7 +157,7 @@ class SendPlanMessage:
     """Send a `PlanMessage` over each of the given links that still exists."""
 
     link_ids: tuple[int, ...]
-    text: bytes
+    payload: bytes
 
 
 @frozen
@@ -180,7 +180,7 @@ class BecomeShardPrimary:
     #: A slot mask; see `state`.
     slots: int
     #: Whether to generate a new shard ID first, because another durable shard has the same ID.
-    needs_shard_id: bool = False
+    needs_new_shard_id: bool = False
 
 
 @frozen
@@ -201,7 +201,7 @@ class DropPacketTypes:
 class CloseLinkOnPacketDrop:
     """DEBUG CLOSE-CLUSTER-LINK-ON-PACKET-DROP: also close the link of a dropped message."""
 
-    closes: bool
+    is_enabled: bool
 
 
 @frozen
@@ -209,8 +209,8 @@ class KillLinks:
     """DEBUG CLUSTERLINK KILL: close the links to and from a node."""
 
     node_id: NodeId
-    to_node: bool = True
-    from_node: bool = True
+    kills_outbound: bool = True
+    kills_inbound: bool = True
 
 
 @frozen
@@ -261,8 +261,8 @@ class GiveSlots:
 class RecordGivenSlots:
     """On a replica, record that its primary has given up slots, and will delete their keys."""
 
-    mask: int
-    owner_id: NodeId
+    slot_mask: int
+    new_owner_id: NodeId
     epoch: int
 
 
@@ -281,7 +281,7 @@ class RecordOpenSlots:
     migrating_to: tuple[tuple[int, NodeId], ...]
     importing_from: tuple[tuple[int, NodeId], ...]
     #: Slots that the primary will take once this replica has been notified.
-    taken: tuple[int, ...] = ()
+    slots_being_taken: tuple[int, ...] = ()
 
 
 Request: TypeAlias = (
@@ -333,7 +333,7 @@ class Done:
 class Refused:
     """A refused request. `text` is the error message, without the `-ERR ` prefix."""
 
-    text: str
+    error_message: str
 
 
 CommandResult: TypeAlias = Done | Refused

@@ -40,14 +40,14 @@ class Config:
     is_durable: bool = False
     require_full_coverage: bool = True
     #: Whether to fail over when a primary restarts with less data than one of its replicas.
-    refuse_empty_primary: bool = True
+    replaces_primary_with_less_data: bool = True
     #: Whether to wait for every node that may have newer data (`cluster-give-up never`).
-    waits_for_all_copies: bool = False
+    waits_for_all_shard_nodes: bool = False
     #: Whether to suspect a node immediately if its port refuses connections; see `fast_failure`.
-    suspect_on_refusal: bool = True
+    suspects_on_refused_connect: bool = True
     #: Whether other nodes should wait for the full node timeout even if this node's port refuses
     #: connections.
-    prefers_restart: bool = False
+    prefers_restart_to_failover: bool = False
     #: Whether `cluster-join` is set. If it isn't, planner messages are ignored.
     has_planner: bool = False
     #: Whether every link of the bus has proved that it has `cluster-secret`.
@@ -83,10 +83,12 @@ class Config:
     @property
     def compares_data_after_restart(self) -> bool:
         """Whether a restarted primary yields to a node that has newer data."""
-        return (self.refuse_empty_primary or self.waits_for_all_copies) and not self.is_durable
+        return (
+            self.replaces_primary_with_less_data or self.waits_for_all_shard_nodes
+        ) and not self.is_durable
 
     @property
-    def follows_other_shards(self) -> bool:
+    def may_auto_change_shard(self) -> bool:
         """Whether a node may change shards without a command.
 
         The members of a durable shard stay together even if the shard has no slots.
@@ -96,4 +98,4 @@ class Config:
     @property
     def migrates_replicas(self) -> bool:
         """Whether surplus replicas and emptied primaries move to other shards automatically."""
-        return self.allow_replica_migration and self.follows_other_shards
+        return self.allow_replica_migration and self.may_auto_change_shard

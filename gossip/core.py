@@ -1,7 +1,7 @@
 """The cluster state machine of a single node.
 
 This module dispatches inputs and runs the timers. The core has no clock, performs no I/O, and uses
-the caller's random number generator. `step`, `tick` and `command` return `Outputs`, which the
+the caller's random number generator. `step`, `tick` and `run_command` return `Outputs`, which the
 caller must apply in order (see `outputs`). The cheap invariants are checked after every step; set
 `check_all` to check all of them.
 """
@@ -73,8 +73,8 @@ class GossipCore:
         #: Whether to check all invariants after each step, not only the cheap ones.
         self.check_all_invariants = check_all
         self._rng = rng
-        self._local = local
-        self._last_now = now
+        self._local_data = local
+        self._last_step_at = now
         if stored is None:
             self.state = new_state(config, rng, now, wall_offset_ms)
         else:
@@ -92,29 +92,29 @@ class GossipCore:
 
     def own_offset(self) -> int:
         """Return this node's replication offset."""
-        return self._local.offset()
+        return self._local_data.replication_offset()
 
-    def was_connected(self) -> bool:
+    def was_following_primary(self) -> bool:
         """Return whether this replica was following its primary until the primary failed."""
-        turn = GossipTurn(self.state, self.config, self._rng, self._local, self._last_now)
+        turn = GossipTurn(self.state, self.config, self._rng, self._local_data, self._last_step_at)
         return succession.was_following_primary(turn)
 
     def set_shard_members(self, shard_member_ids: tuple[str, ...]) -> None:
         """Set the members of this node's durable shard. Only an operator can remove them."""
         self.state.shard_member_ids = shard_member_ids
 
-    def stored(self) -> StoredCluster:
+    def to_stored_cluster(self) -> StoredCluster:
         """Return the contents of nodes.conf. A new node must save them before `start`."""
         return to_stored_cluster(self.state)
 
     def start(self, now: int) -> outputs.Outputs:
         """Restore the node's role and slots. Call this once, before any other step."""
         turn = self._start_turn(now)
-        for owner in self.state.owners.values():
+        for owner in self.state.slot_owners.values():
             turn.request_change(outputs.SlotOwnerChanged(owner.slots, owner.node_id))
         turn.report_open_slots()
         _follow_primary(turn)
-        turn.save(sync=True)
+        turn.schedule_save(sync=True)
         return self._finish_turn(turn)
 
     def step(self, event: inputs.Input, now: int) -> outputs.Outputs:
@@ -129,8 +129,8 @@ class GossipCore:
         turn = self._start_turn(now)
         turn.state.ticks += 1
         if turn.state.save_is_due:
-            turn.save(sync=turn.state.sync_is_due)
-        for timer in TIMERS:
+            turn.schedule_save(sync=turn.state.fsync_is_due)
+        for timer in TICK_HANDLERS:
             timer(turn)
         return self._finish_turn(turn)
 
@@ -140,13 +140,13 @@ class GossipCore:
         This doesn't make any decisions. The elapsed time doesn't count toward the other nodes'
         timeouts, because this node hasn't been reading their messages.
         """
-        turn = GossipTurn(self.state, self.config, self._rng, self._local, now)
-        failure.extend_ping_timeouts(turn, now - self._last_now)
-        self._last_now = now
+        turn = GossipTurn(self.state, self.config, self._rng, self._local_data, now)
+        failure.extend_ping_timeouts(turn, now - self._last_step_at)
+        self._last_step_at = now
         broadcast_pong(turn)
         return self._finish_turn(turn)
 
-    def command(
+    def run_command(
         self, request: commands.Request, now: int
     ) -> tuple[commands.CommandResult, outputs.Outputs]:
         """Run a CLUSTER subcommand."""
@@ -155,10 +155,10 @@ class GossipCore:
         return result, self._finish_turn(turn)
 
     def _start_turn(self, now: int) -> GossipTurn:
-        if now < self._last_now:
+        if now < self._last_step_at:
             raise invariants.BrokenInvariant("the monotonic clock went backward")
-        stall_ms, self._last_now = now - self._last_now, now
-        turn = GossipTurn(self.state, self.config, self._rng, self._local, now)
+        stall_ms, self._last_step_at = now - self._last_step_at, now
+        turn = GossipTurn(self.state, self.config, self._rng, self._local_data, now)
         if stall_ms > max(STALL_THRESHOLD_MS, self.config.node_timeout_ms // 2):
             failure.on_stall_ended(turn, stall_ms)
             availability.on_stall_ended(turn, stall_ms)
@@ -168,8 +168,8 @@ class GossipCore:
         if turn.must_check_election:
             election.on_tick(turn)
         if turn.must_check_health:
-            availability.update(turn)
-        if turn.must_announce:
+            availability.update_availability(turn)
+        if turn.must_broadcast_pong:
             broadcast_pong(turn)
         fencing.after_step(turn)
         if self.check_all_invariants:
@@ -177,11 +177,11 @@ class GossipCore:
         else:
             invariants.check_cheap(self.state)
         state = self.state
-        if state.sync_is_due and turn.sends:
-            turn.save(sync=True)
+        if state.fsync_is_due and turn.sends:
+            turn.schedule_save(sync=True)
         elif may_save_later and turn.must_save and _can_defer_save(turn):
             state.save_is_due = True
-            state.sync_is_due = state.sync_is_due or turn.must_sync
+            state.fsync_is_due = state.fsync_is_due or turn.must_fsync
             turn.must_save = False
         return turn.outputs()
 
@@ -192,7 +192,7 @@ def _can_defer_save(turn: GossipTurn) -> bool:
     It can if no packet from this step reveals the change. This matters in large clusters, where
     hundreds of changes arrive together and the file lists every node.
     """
-    return not turn.must_sync or not (turn.sends or turn.changes)
+    return not turn.must_fsync or not (turn.sends or turn.changes)
 
 
 # ---- timers --------------------------------------------------------------------------------------
@@ -214,7 +214,7 @@ def _follow_primary(turn: GossipTurn) -> None:
 
 
 #: Run every 100 ms, in this order.
-TIMERS: Final[tuple[Callable[[GossipTurn], None], ...]] = (
+TICK_HANDLERS: Final[tuple[Callable[[GossipTurn], None], ...]] = (
     epochs.on_tick,
     heartbeat.on_tick,
     failure.on_tick,
@@ -242,11 +242,11 @@ def _on_message(turn: GossipTurn, event: inputs.MessageReceived) -> None:
     if link is None:
         turn.emit(events.MessageDropped(claimed_sender, reasons.DropReason.UNKNOWN_LINK))
         return
-    if links.is_stale(turn, link):
+    if links.close_if_stale(turn, link):
         turn.emit(events.MessageDropped(claimed_sender, reasons.DropReason.STALE_LINK))
         return
     type_number = message_type(message)
-    turn.state.count(turn.state.received_counts, type_number)
+    turn.state.count_message(turn.state.received_counts, type_number)
     if type_number in turn.state.dropped_packet_types:
         turn.emit(events.MessageDropped(claimed_sender, reasons.DropReason.FILTERED))
         if turn.state.closes_link_on_drop:
@@ -255,7 +255,7 @@ def _on_message(turn: GossipTurn, event: inputs.MessageReceived) -> None:
     if isinstance(message, messages.PlanMessage) and turn.config.has_planner:
         planner_transport.on_message(turn, link, message)
         return
-    if link.probe is not None:
+    if link.probe_request is not None:
         return
     if header is not None and handshake.is_from_other_cluster(turn.state, header):
         handshake.on_other_cluster_message(turn, link, message, header)
@@ -263,17 +263,17 @@ def _on_message(turn: GossipTurn, event: inputs.MessageReceived) -> None:
     link.data_received_at = turn.now
     message = epochs.clamp_epochs(turn, message)
     header = message.header
-    sender = _maybe_sender(turn, link, message, header)
+    sender = _resolve_sender(turn, link, message, header)
     if sender is not None:
         links.record_activity(turn, sender, link)
         if header is not None:
             record_header(turn, sender, header)
         _MESSAGE_HANDLERS[type(message)](turn, link, sender, message)
         # This comes last, because it needs both the offset and the tip of a paused primary.
-        manual_failover.on_progress(turn)
+        manual_failover.on_replication_progress(turn)
 
 
-def _maybe_sender(
+def _resolve_sender(
     turn: GossipTurn, link: Link, message: messages.Message, header: messages.Header | None
 ) -> Node | None:
     """Return the member that sent a message, or handle an unknown sender and return None."""
@@ -333,7 +333,7 @@ def record_header(turn: GossipTurn, sender: Node, header: messages.Header) -> No
     epochs.raise_current_epoch(turn, header.current_epoch)
     sender.reports_cluster_ok = header.cluster_ok
     if header.replica_of == sender.replica_of:
-        sender.offset = header.offset
+        sender.replication_offset = header.replication_offset
     if header.cluster_ok:
         sender.requests_replacement = False
     manual_failover.record_paused_offset(turn, sender, header)
@@ -356,13 +356,17 @@ def _on_publish(turn: GossipTurn, link: Link, sender: Node, message: messages.Me
     turn.request_change(outputs.DeliverPublish(publish.channel, publish.message, publish.sharded))
 
 
-def _on_auth_request(turn: GossipTurn, link: Link, sender: Node, message: messages.Message) -> None:
+def _on_failover_auth_request(
+    turn: GossipTurn, link: Link, sender: Node, message: messages.Message
+) -> None:
     request = cast("messages.FailoverAuthRequest", message)
     election.on_rival_candidate(turn, sender, request)
     voting.on_vote_request(turn, link, sender, request)
 
 
-def _on_auth_ack(turn: GossipTurn, link: Link, sender: Node, message: messages.Message) -> None:
+def _on_failover_auth_ack(
+    turn: GossipTurn, link: Link, sender: Node, message: messages.Message
+) -> None:
     election.on_vote(turn, sender, cast("messages.FailoverAuthAck", message))
 
 
@@ -371,7 +375,7 @@ def _on_mfstart(turn: GossipTurn, link: Link, sender: Node, message: messages.Me
 
 
 def _on_update(turn: GossipTurn, link: Link, sender: Node, message: messages.Message) -> None:
-    claims.on_update(turn, sender, cast("messages.Update", message))
+    claims.on_update_packet(turn, sender, cast("messages.Update", message))
 
 
 def _on_shard_message(
@@ -386,16 +390,16 @@ def _on_ignored_message(
     turn.emit(events.MessageDropped(sender.node_id, reasons.DropReason.UNKNOWN_TYPE))
 
 
-_Handler: TypeAlias = Callable[[GossipTurn, Link, Node, messages.Message], None]
+_MessageHandler: TypeAlias = Callable[[GossipTurn, Link, Node, messages.Message], None]
 
-_MESSAGE_HANDLERS: Final[dict[type, _Handler]] = {
+_MESSAGE_HANDLERS: Final[dict[type, _MessageHandler]] = {
     messages.Ping: _on_ping,
     messages.Meet: _on_ping,
     messages.Pong: _on_pong,
     messages.Fail: _on_fail,
     messages.Publish: _on_publish,
-    messages.FailoverAuthRequest: _on_auth_request,
-    messages.FailoverAuthAck: _on_auth_ack,
+    messages.FailoverAuthRequest: _on_failover_auth_request,
+    messages.FailoverAuthAck: _on_failover_auth_ack,
     messages.MfStart: _on_mfstart,
     messages.Update: _on_update,
     messages.ShardMessage: _on_shard_message,
@@ -405,26 +409,26 @@ _MESSAGE_HANDLERS: Final[dict[type, _Handler]] = {
 
 
 def _on_replication_progress(turn: GossipTurn, event: inputs.ReplicationProgressed) -> None:
-    manual_failover.on_progress(turn)
+    manual_failover.on_replication_progress(turn)
 
 
 def _on_config_changed(turn: GossipTurn, event: inputs.ConfigChanged) -> None:
     turn.config = event.config
     apply_config(turn.state, event.config)
-    turn.changed()
+    turn.schedule_save_and_health_check()
 
 
 def _on_wall_clock_changed(turn: GossipTurn, event: inputs.WallClockChanged) -> None:
     turn.state.wall_offset_ms = event.offset_ms
-    turn.state.liveness.replied_by_second.clear()
+    turn.state.liveness.reply_masks_by_second.clear()
 
 
 _INPUT_HANDLERS: Final[dict[type, Callable[..., None]]] = {
     inputs.LinkAccepted: links.on_accepted,
     inputs.LinkEstablished: links.on_established,
-    inputs.LinkFailed: fast_failure.on_connect_failed,
+    inputs.ConnectFailed: fast_failure.on_connect_failed,
     inputs.LinkClosed: links.on_closed,
-    inputs.PartialMessageReceived: links.on_data,
+    inputs.PartialMessageReceived: links.on_partial_message,
     inputs.MessageReceived: _on_message,
     inputs.ReplicationProgressed: _on_replication_progress,
     inputs.ConfigChanged: _on_config_changed,

@@ -32,17 +32,17 @@ def become_shard_primary(
         skip_rejoin_delay(state)
     else:
         end_manual_failover(turn, reasons.ManualFailoverEndReason.DONE)
-    if request.needs_shard_id:
+    if request.needs_new_shard_id:
         state.myself.shard_id = new_node_id(turn.rng)
     slots = request.slots
-    for owner in state.owners.values():
+    for owner in state.slot_owners.values():
         if owner.shard_id == state.myself.shard_id:
             # Slots that are moving to another shard still need an owner until that shard claims
             # them.
             slots |= owner.slot_mask
     if slots:
         turn.assign_slots(slots, state.myself)
-    turn.changed(sync=True)
+    turn.schedule_save_and_health_check(sync=True)
     broadcast_pong(turn)
     return commands.Done()
 
@@ -66,9 +66,9 @@ def follow_shard_primary(
 def send_message(turn: GossipTurn, request: commands.SendShardMessage) -> commands.CommandResult:
     """Send a message to a node over the inbound link from that node."""
     node = turn.state.maybe_member(request.node_id)
-    if node is None or node.inbound is None:
+    if node is None or node.inbound_link is None:
         return commands.Refused(f"No link from node {request.node_id}")
-    turn.send_on(node.inbound, ShardMessage(turn.header(), request.text))
+    turn.send_on(node.inbound_link, ShardMessage(turn.header(), request.payload))
     return commands.Done()
 
 
@@ -78,5 +78,5 @@ def on_message(turn: GossipTurn, link: Link, sender: Node, message: ShardMessage
     Anything that can connect to the bus port can impersonate a member, and a forged vote could
     cause data loss. Messages are therefore only accepted on outbound links.
     """
-    if link is sender.link:
-        turn.request_change(DeliverShardMessage(sender.node_id, message.text))
+    if link is sender.outbound_link:
+        turn.request_change(DeliverShardMessage(sender.node_id, message.payload))

@@ -30,9 +30,9 @@ State transitions:
 from typing import Final
 
 from ..slots.history import NO_TIP
-from . import events, failure, open_slots, promises, reasons, succession
+from . import events, failure, no_failover_promises, open_slots, reasons, succession
 from .epochs import EpochGrant, GrantReason, greatest_epoch, mark_vote_used, take_config_epoch
-from .failover_attempts import end_election, timeout_ms
+from .failover_attempts import election_node_timeout_ms, end_election
 from .failover_state import Election
 from .messages import FailoverAuthAck, FailoverAuthRequest, MessageFlag, NodeFlag
 from .packets import broadcast_pong, send_pong
@@ -58,18 +58,18 @@ def on_tick(turn: GossipTurn) -> None:
     if not turn.config.runs_elections:
         return
     state = turn.state
-    manual = state.manual is not None and state.manual.can_start
+    manual = state.manual_failover is not None and state.manual_failover.can_start
     primary = state.primary_of(state.myself)
     if primary is None or not check_election_needed(turn, primary, manual=manual):
         state.no_election_reason = None
         return
     has_requested_votes = state.election is not None and state.election.epoch is not None
     reason = None
-    if not turn.local.is_loaded():
+    if not turn.local_data.is_loaded():
         # Votes already received remain valid while the data finishes loading.
         reason = reasons.NoElectionReason.HALF_DATA
     elif not (manual or has_requested_votes):
-        reason = _not_started_reason(turn, primary)
+        reason = _no_election_reason(turn, primary)
     if reason is not None:
         if reason is not state.no_election_reason:
             turn.emit(events.FailoverNotStarted(reason))
@@ -119,11 +119,11 @@ def _inheritable_slots(turn: GossipTurn, primary: Node) -> int:
     return primary.slot_mask & ~sum(
         1 << slot
         for slot in slots_in(primary.slot_mask & state.unclaimed_slots)
-        if slot not in state.primary_migrating_to and not turn.local.keys_in_slot(slot)
+        if slot not in state.primary_migrating_to and not turn.local_data.count_keys_in_slot(slot)
     )
 
 
-def _not_started_reason(turn: GossipTurn, primary: Node) -> reasons.NoElectionReason | None:
+def _no_election_reason(turn: GossipTurn, primary: Node) -> reasons.NoElectionReason | None:
     config, state = turn.config, turn.state
     if config.replica_no_failover:
         return reasons.NoElectionReason.NO_FAILOVER
@@ -145,12 +145,12 @@ def _not_started_reason(turn: GossipTurn, primary: Node) -> reasons.NoElectionRe
         and turn.now < state.election_retry_at
     ):
         return reasons.NoElectionReason.RETRY_LATER
-    return reasons.NoElectionReason.OUTRANKED if is_outranked(turn, primary) else None
+    return reasons.NoElectionReason.OUTRANKED if is_outranked_by_newer_data(turn, primary) else None
 
 
 def _is_data_too_old(turn: GossipTurn) -> bool:
     """Return whether `cluster-replica-validity-factor` rules out this replica."""
-    config, silence_ms = turn.config, turn.local.primary_silence_ms()
+    config, silence_ms = turn.config, turn.local_data.primary_silence_ms()
     if not config.replica_validity_factor:
         return False
     if silence_ms is None:
@@ -158,21 +158,28 @@ def _is_data_too_old(turn: GossipTurn) -> bool:
         # its newer writes aside when it returns, or if a sibling would otherwise be elected with
         # older data. It also needs something to serve.
         may_stand = config.has_planner or succession.outranks_connected_sibling(turn)
-        return not may_stand or turn.local.tip() == NO_TIP or not turn.local.total_key_count()
+        return (
+            not may_stand
+            or turn.local_data.history_tip() == NO_TIP
+            or not turn.local_data.total_key_count()
+        )
     limit_ms = config.replica_ping_period_s * 1000
     return silence_ms > limit_ms + config.node_timeout_ms * (config.replica_validity_factor + 1)
 
 
 def is_behind_primary(turn: GossipTurn, primary: Node) -> bool:
     """Return whether this replica is missing writes and lost contact before the failure."""
-    silence_ms = turn.local.primary_silence_ms()
+    silence_ms = turn.local_data.primary_silence_ms()
     if silence_ms is None:
         return True
     failed_ms = turn.now - (primary.failed_at or turn.now)
-    return turn.local.offset() < primary.offset and silence_ms > failed_ms + IN_SYNC_WINDOW_MS
+    return (
+        turn.local_data.replication_offset() < primary.replication_offset
+        and silence_ms > failed_ms + IN_SYNC_WINDOW_MS
+    )
 
 
-def is_outranked(turn: GossipTurn, primary: Node) -> bool:
+def is_outranked_by_newer_data(turn: GossipTurn, primary: Node) -> bool:
     """Return whether this replica must leave the election to a reachable node with newer data."""
     if (
         primary.requests_replacement
@@ -185,8 +192,10 @@ def is_outranked(turn: GossipTurn, primary: Node) -> bool:
         return False
     # A sibling that can't win, for example behind a partition, must not block the shard forever,
     # unless the alternative is to lose all the data, or the operator prefers an outage.
-    may_overtake = turn.local.tip() != NO_TIP and not turn.config.waits_for_all_copies
-    limit_ms = succession.sibling_wait_limit_ms(turn) + 2 * timeout_ms(turn)
+    may_overtake = (
+        turn.local_data.history_tip() != NO_TIP and not turn.config.waits_for_all_shard_nodes
+    )
+    limit_ms = succession.sibling_wait_limit_ms(turn) + 2 * election_node_timeout_ms(turn)
     if may_overtake and turn.now > election.starts_at + limit_ms:
         return False
     return any(
@@ -216,13 +225,13 @@ def delay_step_ms(turn: GossipTurn) -> int:
 
 def replica_rank(turn: GossipTurn, primary: Node) -> int:
     """Return the number of siblings that are better candidates than this node."""
-    my_id, offset = turn.state.myself.node_id, turn.local.offset()
+    my_id, offset = turn.state.myself.node_id, turn.local_data.replication_offset()
 
     def lead_of(sibling: Node) -> int:
         # Every message has an offset, so between replicas in sync, it's more recent than the tip.
-        is_in_sync = offset > 0 and sibling.offset > 0
+        is_in_sync = offset > 0 and sibling.replication_offset > 0
         return (
-            sibling.offset - offset
+            sibling.replication_offset - offset
             if is_in_sync
             else succession.compare_data_recency(turn, sibling)
         )
@@ -236,7 +245,7 @@ def failed_primary_rank(turn: GossipTurn, primary: Node) -> int:
     with_replicas = {node.replica_of for node in turn.state.nodes.values()}
     return sum(
         owner.is_failing and owner.shard_id < primary.shard_id and owner.node_id in with_replicas
-        for owner in turn.state.owners.values()
+        for owner in turn.state.slot_owners.values()
         if owner is not primary
     )
 
@@ -278,7 +287,7 @@ def _update_ranks(turn: GossipTurn, election: Election, primary: Node) -> None:
         return
     siblings, reports = (
         eligible_sibling_replicas(turn, primary),
-        turn.state.reports.get(primary, {}),
+        turn.state.failure_reports.get(primary, {}),
     )
     # A sibling's failure report for our primary arrives in the same packet as its tip.
     if all(s.node_id in reports for s in siblings):
@@ -289,8 +298,8 @@ def _update_ranks(turn: GossipTurn, election: Election, primary: Node) -> None:
 # ---- requesting and counting votes ---------------------------------------------------------------
 
 
-def _is_forced(turn: GossipTurn, primary: Node) -> bool:
-    return turn.state.manual is not None or primary.requests_replacement
+def _is_failover_requested(turn: GossipTurn, primary: Node) -> bool:
+    return turn.state.manual_failover is not None or primary.requests_replacement
 
 
 def _is_bound_by_promise(turn: GossipTurn, primary: Node) -> bool:
@@ -298,9 +307,9 @@ def _is_bound_by_promise(turn: GossipTurn, primary: Node) -> bool:
 
     This only applies in clusters where replicas vote.
     """
-    if not turn.state.is_voter(turn.state.myself) or _is_forced(turn, primary):
+    if not turn.state.is_voter(turn.state.myself) or _is_failover_requested(turn, primary):
         return False
-    return promises.is_bound_by_promise(turn, primary.slot_mask)
+    return no_failover_promises.is_bound_by_promise(turn, primary.slot_mask)
 
 
 def _request_votes(turn: GossipTurn, election: Election, primary: Node) -> None:
@@ -313,9 +322,9 @@ def _request_votes(turn: GossipTurn, election: Election, primary: Node) -> None:
     mark_vote_used(turn, election.epoch)
     if state.is_voter(state.myself):
         election.votes.add(state.myself.node_id)
-        promises.record_vote(turn, primary.slot_mask)
-    turn.save(sync=True)
-    flags = MessageFlag.FORCEACK if _is_forced(turn, primary) else MessageFlag.NONE
+        no_failover_promises.record_vote_to_replace(turn, primary.slot_mask)
+    turn.schedule_save(sync=True)
+    flags = MessageFlag.FORCEACK if _is_failover_requested(turn, primary) else MessageFlag.NONE
     if primary.is_confirmed_failed:
         failure.broadcast_fail(turn, primary)
     turn.broadcast(FailoverAuthRequest(turn.header(flags)))
@@ -332,7 +341,7 @@ def on_rival_candidate(turn: GossipTurn, candidate: Node, message: FailoverAuthR
             election.has_rival |= election.epoch == requested_epoch
             election.is_overtaken |= election.epoch < requested_epoch
     elif election.epoch is not None:
-        election.sibling_epoch = max(requested_epoch, election.sibling_epoch)
+        election.sibling_request_epoch = max(requested_epoch, election.sibling_request_epoch)
         election.is_overtaken &= election.epoch > requested_epoch
     elif not election.is_manual:
         # Nodes that voted for the sibling won't vote for us for a while, and requesting votes now
@@ -373,7 +382,7 @@ def _retry_or_abandon_election(turn: GossipTurn, election: Election) -> None:
     waited_ms = now - election.requested_at
     epoch = election.epoch or 0
     # If another shard's replica has won this epoch, its voters can't vote for us.
-    is_lost = any(owner.config_epoch >= epoch for owner in state.owners.values())
+    is_lost = any(owner.config_epoch >= epoch for owner in state.slot_owners.values())
     is_overtaken = election.is_overtaken
     is_overtaken |= (state.current_epoch > epoch or is_lost) and not _may_be_overtaken_by_sibling(
         turn, election
@@ -395,9 +404,9 @@ def _retry_or_abandon_election(turn: GossipTurn, election: Election) -> None:
         # waits.
         election.starts_at += DELAY_PER_SHARD_MS * election.failed_primary_rank if is_split else 0
         return
-    if waited_ms > 2 * timeout_ms(turn):
+    if waited_ms > 2 * election_node_timeout_ms(turn):
         # As in Redis, this is measured from the scheduled start of this attempt.
-        state.election_retry_at = election.starts_at + 4 * timeout_ms(turn)
+        state.election_retry_at = election.starts_at + 4 * election_node_timeout_ms(turn)
         end_election(turn, reasons.ElectionEndReason.NO_VOTES)
 
 
@@ -410,15 +419,15 @@ def _may_be_overtaken_by_sibling(turn: GossipTurn, election: Election) -> bool:
     )
     # A sibling's request precedes its heartbeats in that epoch. Without a request, the epoch was
     # raised by another node, for example by a reservation.
-    is_quiet = election.sibling_epoch < epoch
+    is_quiet = election.sibling_request_epoch < epoch
     if not siblings or (is_quiet and all(node.seen_current_epoch > epoch for node in siblings)):
         return False
-    return not any(o.is_failing for o in turn.state.owners.values() if o is not primary)
+    return not any(o.is_failing for o in turn.state.slot_owners.values() if o is not primary)
 
 
 def _win_election(turn: GossipTurn, election: Election) -> None:
     state = turn.state
-    if not turn.require(2 * len(election.votes) > len(state.voters), "a winner has a majority"):
+    if not turn.assert_rule(2 * len(election.votes) > len(state.voters), "a winner has a majority"):
         state.election = None
         return
     epoch = election.epoch or state.current_epoch
@@ -440,5 +449,5 @@ def take_over_primary_slots(turn: GossipTurn, reason: reasons.RoleChangeReason) 
     if mask:
         turn.assign_slots(mask, state.myself)
     open_slots.inherit_open_slots(turn)
-    turn.save(sync=True)
+    turn.schedule_save(sync=True)
     broadcast_pong(turn)

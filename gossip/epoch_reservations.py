@@ -38,7 +38,7 @@ epoch, so the first case holds for them too, but an earlier vote goes unreported
 
 from typing import Final
 
-from . import epochs, former_voters, promises
+from . import epochs, former_voters, no_failover_promises
 from .commands import Refused
 from .epochs import EpochGrant, GrantReason
 from .failover_state import Phase
@@ -71,7 +71,7 @@ def try_reserve_epoch(turn: GossipTurn, epoch: int) -> EpochGrant | Refused:
     if recently_voted_to_replace(turn, state.myself):
         return FAILOVER_IN_PROGRESS_ERROR
     if state.current_epoch <= epoch:
-        if _is_failing_over(turn):
+        if _is_election_likely_running(turn):
             return FAILOVER_IN_PROGRESS_ERROR
         epochs.raise_current_epoch(turn, epoch + 1)
         broadcast_pong(turn)
@@ -82,9 +82,9 @@ def try_reserve_epoch(turn: GossipTurn, epoch: int) -> EpochGrant | Refused:
     ]
     if not missing:
         return EpochGrant(epoch, GrantReason.RESERVATION)
-    request = state.reservation
+    request = state.epoch_reservation
     is_new = epoch > request.epoch
-    if is_new or turn.now - request.requested_at >= promises.REQUEST_RETRY_MS:
+    if is_new or turn.now - request.requested_at >= no_failover_promises.REQUEST_RETRY_MS:
         request.epoch, request.requested_at = max(epoch, request.epoch), turn.now
         for voter in dict.fromkeys(missing):
             if is_new or voter.ping_sent_at is None:
@@ -95,26 +95,30 @@ def try_reserve_epoch(turn: GossipTurn, epoch: int) -> EpochGrant | Refused:
 def _missing_endorsers(state: ClusterState, voters: list[Node], epoch: int) -> list[Node]:
     """Return the voters that haven't endorsed this node, or none if a majority has."""
     missing = [
-        each for each in voters if each is not state.myself and each.endorsed_in_epoch <= epoch
+        each for each in voters if each is not state.myself and each.endorsed_us_in_epoch <= epoch
     ]
     return missing if 2 * len(missing) >= len(voters) else []
 
 
-def _is_failing_over(turn: GossipTurn) -> bool:
+def _is_election_likely_running(turn: GossipTurn) -> bool:
     """Return whether an election is probably under way, which a new epoch would interrupt."""
     return any(
-        _is_recent(turn, owner.failed_at) and owner.is_failed and turn.state.replicas_of(owner)
-        for owner in turn.state.owners.values()
+        _is_within_rejoin_delay(turn, owner.failed_at)
+        and owner.is_failed
+        and turn.state.replicas_of(owner)
+        for owner in turn.state.slot_owners.values()
     )
 
 
 def recently_voted_to_replace(turn: GossipTurn, owner: Node) -> bool:
     """Return whether this node has voted to replace an owner, and the result may still arrive."""
-    return promises.may_have_voted_to_replace(owner) and _is_recent(turn, owner.voted_to_replace_at)
+    return no_failover_promises.may_have_voted_to_replace(owner) and _is_within_rejoin_delay(
+        turn, owner.voted_to_replace_at
+    )
 
 
-def _is_recent(turn: GossipTurn, at: int | None) -> bool:
-    return at is not None and turn.now - at < promises.rejoin_delay_ms(turn.config)
+def _is_within_rejoin_delay(turn: GossipTurn, at: int | None) -> bool:
+    return at is not None and turn.now - at < no_failover_promises.rejoin_delay_ms(turn.config)
 
 
 def should_endorse(turn: GossipTurn, sender: Node, header: Header) -> bool:
@@ -129,4 +133,4 @@ def should_endorse(turn: GossipTurn, sender: Node, header: Header) -> bool:
 def record_endorsement(turn: GossipTurn, voter: Node, header: Header) -> None:
     """Record the endorsement in a reply, if there is one."""
     if not header.message_flags & MessageFlag.NO_ENDORSEMENT:
-        voter.endorsed_in_epoch = max(header.current_epoch, voter.endorsed_in_epoch)
+        voter.endorsed_us_in_epoch = max(header.current_epoch, voter.endorsed_us_in_epoch)

@@ -23,7 +23,7 @@ MAX_EPOCH_INCREASE: Final = 1 << 32
 EPOCH_LIMIT_WINDOW_MS: Final = 60_000
 #: The limit for a node that has no peers yet. It's greater than the epoch of any real cluster, but
 #: far below `limits.MAX_EPOCH`, at which elections become impossible.
-MAX_INITIAL_EPOCH: Final = 3 << 61
+EPOCH_LIMIT_WITHOUT_PEERS: Final = 3 << 61
 
 
 class GrantReason(Enum):
@@ -77,7 +77,7 @@ def clamp_epochs(turn: GossipTurn, message: Message) -> Message:
         return message
     if all(node is turn.state.myself or node.in_handshake for node in turn.state.nodes.values()):
         # A new node has to accept the epoch of its cluster. CLUSTER RESET HARD undoes that.
-        limit = turn.state.epoch_limit = min(greatest_reported, MAX_INITIAL_EPOCH)
+        limit = turn.state.epoch_limit = min(greatest_reported, EPOCH_LIMIT_WITHOUT_PEERS)
     turn.emit(events.EpochLeap(header.sender, greatest_reported, limit))
     current, config = min(header.current_epoch, limit), header.config_epoch
     if config > limit:
@@ -92,7 +92,7 @@ def raise_current_epoch(turn: GossipTurn, epoch: int) -> None:
     if epoch > turn.state.current_epoch:
         turn.state.current_epoch = epoch
         turn.emit(events.EpochRaised(epoch))
-        turn.save(sync=True)
+        turn.schedule_save(sync=True)
 
 
 def greatest_epoch(turn: GossipTurn) -> int:
@@ -127,15 +127,15 @@ def take_config_epoch(turn: GossipTurn, grant: EpochGrant) -> None:
         # Receivers order heartbeats by their current epoch; see `heartbeat.is_stale_heartbeat`.
         state.current_epoch += 1
     if grant.reason is not GrantReason.ELECTION:
-        open_slots.withhold_migrating_slots(turn)
+        open_slots.stop_claiming_migrating_slots(turn)
         turn.emit(events.ConfigEpochTaken(grant.epoch))
-    turn.save(sync=True)
+    turn.schedule_save(sync=True)
 
 
-def reset(state: ClusterState) -> None:
+def reset_epochs(state: ClusterState) -> None:
     """Set all of this node's epochs to 0, because it's getting a new ID."""
     state.current_epoch = state.last_vote_epoch = state.myself.config_epoch = 0
-    state.collision = None
+    state.epoch_collision = None
 
 
 def mark_vote_used(turn: GossipTurn, epoch: int) -> None:

@@ -16,7 +16,7 @@ import struct
 from collections.abc import Callable
 from typing import Final
 
-from ..slots.history import Tip
+from ..slots.history import BranchTip
 from . import limits, messages
 
 
@@ -28,13 +28,13 @@ class ExtensionType(enum.IntEnum):
     FORGOTTEN_NODE = 2
     SHARD_ID = 3
     #: Far from the numbers that Redis and Valkey assign.
-    DATA_TIP = 0x4348
+    HISTORY_TIP = 0x4348
 
 
 ALIGNMENT_BYTES: Final = 8
 _PREFIX_STRUCT: Final = struct.Struct(">IHH")
 _FORGOTTEN_NODE_STRUCT: Final = struct.Struct(f">{limits.NODE_ID_CHARS}sQ")
-_DATA_TIP_STRUCT: Final = struct.Struct(">QIQ8s?3x")
+_HISTORY_TIP_STRUCT: Final = struct.Struct(">QIQ8s?3x")
 assert _PREFIX_STRUCT.size == limits.EXTENSION_HEADER_BYTES
 assert _FORGOTTEN_NODE_STRUCT.size % ALIGNMENT_BYTES == 0
 
@@ -53,9 +53,9 @@ def encode_extension(extension: messages.Extension) -> bytes:
             return _frame_extension(ExtensionType.FORGOTTEN_NODE, body)
         case messages.ShardId():
             return _frame_extension(ExtensionType.SHARD_ID, encode_node_id(extension.shard_id))
-        case messages.DataTip(tip, was_connected):
-            body = _DATA_TIP_STRUCT.pack(*tip[:3], bytes.fromhex(tip.branch), was_connected)
-            return _frame_extension(ExtensionType.DATA_TIP, body)
+        case messages.HistoryTipExtension(tip, was_connected):
+            body = _HISTORY_TIP_STRUCT.pack(*tip[:3], bytes.fromhex(tip.branch_id), was_connected)
+            return _frame_extension(ExtensionType.HISTORY_TIP, body)
         case messages.UnknownExtension():
             return _frame_extension(extension.type_number, extension.body)
 
@@ -147,11 +147,13 @@ def _decode_shard_id(body: bytes) -> messages.ShardId:
     return messages.ShardId(decode_node_id_untrusted(body[: limits.NODE_ID_CHARS]))
 
 
-def _decode_data_tip(body: bytes) -> messages.DataTip:
-    if len(body) < _DATA_TIP_STRUCT.size:
+def _decode_history_tip(body: bytes) -> messages.HistoryTipExtension:
+    if len(body) < _HISTORY_TIP_STRUCT.size:
         raise messages.BadPacket(messages.BadPacketReason.EXTENSION_TOO_SHORT)
-    epoch, start_count, offset, branch, was_connected = _DATA_TIP_STRUCT.unpack_from(body)
-    return messages.DataTip(Tip(epoch, start_count, offset, branch.hex()), was_connected)
+    epoch, start_count, offset, branch, was_connected = _HISTORY_TIP_STRUCT.unpack_from(body)
+    return messages.HistoryTipExtension(
+        BranchTip(epoch, start_count, offset, branch.hex()), was_connected
+    )
 
 
 def _read_nul_terminated(body: bytes) -> bytes:
@@ -167,5 +169,5 @@ _DECODERS: Final[dict[int, Callable[[bytes], messages.Extension]]] = {
     ExtensionType.HUMAN_NODENAME: _decode_human_nodename,
     ExtensionType.FORGOTTEN_NODE: _decode_forgotten_node,
     ExtensionType.SHARD_ID: _decode_shard_id,
-    ExtensionType.DATA_TIP: _decode_data_tip,
+    ExtensionType.HISTORY_TIP: _decode_history_tip,
 }

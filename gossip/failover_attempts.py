@@ -18,17 +18,17 @@ def end_election(turn: GossipTurn, reason: reasons.ElectionEndReason) -> None:
     state.election = None
 
 
-def timeout_ms(turn: GossipTurn) -> int:
+def election_node_timeout_ms(turn: GossipTurn) -> int:
     """Return the node timeout used for elections, which is at least one second."""
     return max(turn.config.node_timeout_ms, 1_000)
 
 
 def end_manual_failover(turn: GossipTurn, reason: reasons.ManualFailoverEndReason) -> None:
     """End a manual failover, on either the replica or the primary."""
-    manual = turn.state.manual
+    manual = turn.state.manual_failover
     if manual is None:
         return
-    turn.state.manual = None
+    turn.state.manual_failover = None
     if manual.replica_id is not None:
         turn.request_change(outputs.UnpauseWrites())
     turn.emit(events.ManualFailoverEnded(reason))

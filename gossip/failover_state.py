@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from attrs import Factory, define
 
-from ..slots.history import Tip
+from ..slots.history import BranchTip
 from .messages import NodeId
 
 
@@ -20,9 +20,9 @@ class Phase(Enum):
     #: The node is in a minority, or has been stalled.
     AWAITING_MAJORITY = "awaiting a majority"
     #: A restarted primary is loading its data, or finding out whether a replica has newer data.
-    COMPARING = "comparing data"
+    COMPARING_DATA = "comparing data"
     #: A restarted primary has asked a replica with newer data to replace it.
-    YIELDING = "yielding to a replica"
+    YIELDING_TO_REPLICA = "yielding to a replica"
     #: A primary is waiting to find out whether it has been replaced.
     REJOINING = "rejoining"
     SERVING = "serving"
@@ -53,9 +53,9 @@ class DataReport(NamedTuple):
     """What a node of this shard has reported about its data; see `succession`."""
 
     #: None if the node doesn't support data histories.
-    tip: Tip | None
+    history_tip: BranchTip | None
     #: Whether it was following its primary until the primary failed.
-    was_connected: bool
+    was_following_primary: bool
     received_at: int
     #: False once the node has restarted, until it has loaded its data.
     is_current: bool = True
@@ -63,11 +63,11 @@ class DataReport(NamedTuple):
 
 @define(eq=False)
 class PromiseRequest:
-    """A primary's request that the voters promise not to replace it; see `promises`."""
+    """A primary's request that the voters promise not to replace it; see `no_failover_promises`."""
 
     #: The number of the pending request, or 0 if there is none.
-    number: int = 0
-    last_number: int = 0
+    pending_id: int = 0
+    last_id: int = 0
     requested_at: int = 0
     #: The current epoch when this node entered a minority. None once it's serving again.
     epoch_before_minority: int | None = None
@@ -109,7 +109,7 @@ class Election:
     #: Whether a candidate from another shard, but no sibling, has requested votes in a later epoch.
     is_overtaken: bool = False
     #: The latest epoch in which a sibling has requested votes.
-    sibling_epoch: int = 0
+    sibling_request_epoch: int = 0
     early_retries: int = 0
 
 
@@ -123,7 +123,7 @@ class ManualFailover:
     #: On the replica, the offset at which the primary paused.
     primary_offset: int | None = None
     #: On the replica, an offset at which the primary had no keys. It counts as reached.
-    empty_at_offset: int | None = None
+    primary_empty_at_offset: int | None = None
     can_start: bool = False
 
 
@@ -136,8 +136,8 @@ class FencingState:
     #: When it started waiting for proof that it hasn't been replaced by an early election.
     unconfirmed_since: int | None = None
     #: The replication offset and the current epoch at the last check.
-    offset: int = 0
-    epoch: int = 0
+    last_checked_offset: int = 0
+    last_checked_epoch: int = 0
     #: When the epoch last increased while writes were held. For a while afterward, only replies
     #: from replicas count as contact.
     election_seen_at: int | None = None

@@ -51,31 +51,31 @@ def on_tick(turn: GossipTurn) -> None:
     # The quorum may have shrunk, so periodically recheck all suspected nodes.
     if turn.state.ticks % 10 == 0:
         for node in list(turn.state.awaiting_pong):
-            fail_if_quorum(turn, node)
+            mark_failed_if_quorum(turn, node)
 
 
 def mark_pfail(turn: GossipTurn, suspects: list[Node], *, is_fast_failure: bool) -> None:
     """Flag nodes as PFAIL and notify the voters."""
     for node in suspects:
-        _set_fast_failure(turn, node, is_fast_failure=is_fast_failure)
-        turn.state.set_flag(node, NodeFlag.PFAIL, instead_of=NodeFlag.FAIL)
+        _set_fast_failure_flag(turn, node, is_fast_failure=is_fast_failure)
+        turn.state.set_unhealthy_flag(node, NodeFlag.PFAIL, instead_of=NodeFlag.FAIL)
         turn.emit(events.NodeSuspected(node.node_id))
-        turn.changed()
+        turn.schedule_save_and_health_check()
     for node in suspects:
-        fail_if_quorum(turn, node)
+        mark_failed_if_quorum(turn, node)
     if suspects and turn.state.is_voter(turn.state.myself):
         for voter in voters_to_notify(turn):
             send_ping(turn, voter)
 
 
-def _set_fast_failure(turn: GossipTurn, node: Node, *, is_fast_failure: bool) -> None:
+def _set_fast_failure_flag(turn: GossipTurn, node: Node, *, is_fast_failure: bool) -> None:
     """Set whether a node's failure is early.
 
     When our primary's early failure becomes a regular one, end any early election. If it got too
     few votes, it would delay the election that is now due.
     """
     state = turn.state
-    is_our_primary = node.node_id == state.myself.replica_of and state.manual is None
+    is_our_primary = node.node_id == state.myself.replica_of and state.manual_failover is None
     if is_our_primary and node.is_fast_failure and not is_fast_failure:
         end_election(turn, reasons.ElectionEndReason.TIMED_OUT)
     node.is_fast_failure = is_fast_failure
@@ -142,10 +142,12 @@ def on_stall_ended(turn: GossipTurn, stall_ms: int) -> None:
     timeout_ms = turn.config.node_timeout_ms
     extend_ping_timeouts(turn, stall_ms, max_remaining_ms=max(STALL_GRACE_MS, timeout_ms // 4))
     for node in turn.state.awaiting_pong:
-        if node.link is not None:
+        if node.outbound_link is not None:
             # A silent link is replaced after half the timeout. Allow time to read from it first.
             latest = turn.now - timeout_ms // 2 + LINK_READ_GRACE_MS
-            node.link.created_at = max(node.link.created_at, min(latest, turn.now))
+            node.outbound_link.created_at = max(
+                node.outbound_link.created_at, min(latest, turn.now)
+            )
 
 
 def on_failure_report(turn: GossipTurn, node: Node, reporter: Node, *, is_failing: bool) -> None:
@@ -153,14 +155,14 @@ def on_failure_report(turn: GossipTurn, node: Node, reporter: Node, *, is_failin
     if node is turn.state.myself or node is reporter:
         return
     if is_failing:
-        reports = turn.state.reports.setdefault(node, {})
+        reports = turn.state.failure_reports.setdefault(node, {})
         if reporter.node_id not in reports:
             turn.emit(events.NodeReported(node.node_id, reporter.node_id))
-            turn.state.liveness.distrust(node.node_id)
+            turn.state.liveness.unmark_healthy(node.node_id)
         reports[reporter.node_id] = turn.now
-        fail_if_quorum(turn, node)
+        mark_failed_if_quorum(turn, node)
         _elect_if_own_primary_failed(turn, node)
-    elif turn.state.reports.get(node, {}).pop(reporter.node_id, None) is not None:
+    elif turn.state.failure_reports.get(node, {}).pop(reporter.node_id, None) is not None:
         turn.emit(events.ReportWithdrawn(node.node_id, reporter.node_id))
 
 
@@ -183,14 +185,14 @@ def resend_fail_if_missed(turn: GossipTurn, node: Node, reporter: Node) -> None:
 
 def has_failure_reports(turn: GossipTurn, node: Node) -> bool:
     """Discard a node's expired failure reports, and return whether any remain."""
-    reports = turn.state.reports.get(node)
+    reports = turn.state.failure_reports.get(node)
     if reports is None:
         return False
     oldest = turn.now - FAIL_REPORT_VALIDITY_FACTOR * turn.config.node_timeout_ms
     for reporter in [by for by, at in reports.items() if at < oldest]:
         del reports[reporter]
     if not reports:
-        del turn.state.reports[node]
+        del turn.state.failure_reports[node]
     return bool(reports)
 
 
@@ -198,11 +200,11 @@ def count_failure_reports(turn: GossipTurn, node: Node) -> int:
     """Return the number of other voters that report a node as failing."""
     if not has_failure_reports(turn, node):
         return 0
-    reports, voters = turn.state.reports[node], turn.state.voters
+    reports, voters = turn.state.failure_reports[node], turn.state.voters
     return sum(reporter in voters for reporter in reports)
 
 
-def fail_if_quorum(turn: GossipTurn, node: Node) -> None:
+def mark_failed_if_quorum(turn: GossipTurn, node: Node) -> None:
     """Turn PFAIL into FAIL if a majority of the voters agrees."""
     if not node.is_suspected:
         return
@@ -221,10 +223,10 @@ def broadcast_fail(turn: GossipTurn, node: Node) -> None:
 
 def mark_failed(turn: GossipTurn, node: Node, via: reasons.FailureSource) -> None:
     """Flag a node as FAIL."""
-    turn.state.set_flag(node, NodeFlag.FAIL, instead_of=NodeFlag.PFAIL)
+    turn.state.set_unhealthy_flag(node, NodeFlag.FAIL, instead_of=NodeFlag.PFAIL)
     node.failed_at = turn.now
     turn.emit(events.NodeFailed(node.node_id, via))
-    turn.changed()
+    turn.schedule_save_and_health_check()
     _elect_if_own_primary_failed(turn, node)
 
 
@@ -246,13 +248,13 @@ def on_fail(turn: GossipTurn, sender: Node, message: Fail) -> None:
     else:
         is_fast_failure = bool(message.header.message_flags & MessageFlag.FAST_FAILURE)
         if not node.is_confirmed_failed or (node.is_fast_failure and not is_fast_failure):
-            _set_fast_failure(turn, node, is_fast_failure=is_fast_failure)
+            _set_fast_failure_flag(turn, node, is_fast_failure=is_fast_failure)
             mark_failed(turn, node, reasons.FailureSource.MESSAGE)
 
 
 def on_new_voter(turn: GossipTurn, node: Node) -> None:
     """Clear the failure of a node that has won slots, so it can't trigger another election."""
-    turn.state.reports.pop(node, None)
+    turn.state.failure_reports.pop(node, None)
     if node.is_failed:
         _clear_failure(turn, node)
 
@@ -265,7 +267,7 @@ def on_pong(turn: GossipTurn, node: Node) -> None:
         node.slow_link_count = 0
     if turn.state.is_large_cluster:
         turn.state.recently_replied[node] = None
-        turn.state.liveness.record_reply(node.node_id, turn.state.wall_ms(turn.now) // 1000)
+        turn.state.liveness.record_reply(node.node_id, turn.state.to_unix_ms(turn.now) // 1000)
     turn.state.record_pong(node, turn.now)
     node.connect_failures = 0
     if node.is_suspected or (node.is_failed and can_clear_fail(turn, node)):
@@ -281,11 +283,11 @@ def _clear_failure(turn: GossipTurn, node: Node) -> None:
     node.flags &= ~FAILING_FLAGS
     node.failed_at, node.is_fast_failure = None, False
     turn.emit(events.NodeRecovered(node.node_id))
-    turn.changed()
+    turn.schedule_save_and_health_check()
 
 
 def can_clear_fail(turn: GossipTurn, node: Node) -> bool:
     """Return whether a reply clears a node's FAIL flag."""
-    if node.is_fast_failure or node.node_id not in turn.state.owners or node.failed_at is None:
+    if node.is_fast_failure or node.node_id not in turn.state.slot_owners or node.failed_at is None:
         return True
     return turn.now - node.failed_at > FAIL_UNDO_TIME_FACTOR * turn.config.node_timeout_ms

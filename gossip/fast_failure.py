@@ -8,8 +8,8 @@ A node is *refusing* if our last connection attempt was refused and we have no i
 If the inbound link is still open, the node is alive, and the refusal came from a firewall, a proxy
 or an outdated address. A refusing node is suspected *early*, provided that:
 
-* It hasn't opted out with `Config.prefers_restart`. Members of durable shards opt out because their
-  lease has to expire anyway, as do nodes that lose no data in a restart.
+* It hasn't opted out with `Config.prefers_restart_to_failover`. Members of durable shards opt out
+  because their lease has to expire anyway, as do nodes that lose no data in a restart.
 * All healthy members advertise this rule in their heartbeats. Redis and Valkey would keep a FAIL
   for two timeouts, even if the node came back after a second. A node that we haven't heard from
   since our own startup hasn't advertised the rule, so it isn't suspected merely for starting later
@@ -42,24 +42,31 @@ from .turn import GossipTurn
 
 def record_fast_failure_flags(sender: Node, header: Header) -> None:
     """Record whether a member uses early suspicion, and whether it has opted out of it."""
-    sender.suspects_on_refusal = bool(header.message_flags & MessageFlag.FAST_FAILURE)
-    sender.prefers_restart = bool(header.message_flags & MessageFlag.PREFERS_RESTART)
+    sender.suspects_on_refused_connect = bool(header.message_flags & MessageFlag.FAST_FAILURE)
+    sender.prefers_restart_to_failover = bool(
+        header.message_flags & MessageFlag.WANTS_FULL_NODE_TIMEOUT
+    )
 
 
-def on_connect_failed(turn: GossipTurn, event: inputs.LinkFailed) -> None:
+def on_connect_failed(turn: GossipTurn, event: inputs.ConnectFailed) -> None:
     """Handle a failed outbound connection, suspecting the node early if appropriate."""
-    node = links.on_failed(turn, event)
+    node = links.on_connect_failure(turn, event)
     if node is None or node.in_handshake:
         return
-    node.is_refusing = suggests_process_exited(node, event)
-    if not node.is_refusing or node.is_failing or not is_fast_failure_enabled_everywhere(turn):
+    node.is_refusing_connections = suggests_process_exited(node, event)
+    if (
+        not node.is_refusing_connections
+        or node.is_failing
+        or not is_fast_failure_enabled_everywhere(turn)
+    ):
         return
     if may_be_replaced_unnoticed(turn):
         voters = turn.state.voters.values()
         _suspect_refusing_nodes(
-            turn, [voter for voter in voters if voter.is_refusing and not voter.is_failing]
+            turn,
+            [voter for voter in voters if voter.is_refusing_connections and not voter.is_failing],
         )
-    if not node.is_failing and not is_awaited(node) and has_quorum_without(turn, node):
+    if not node.is_failing and not wants_full_node_timeout(node) and has_quorum_without(turn, node):
         _suspect_refusing_nodes(turn, [node])
 
 
@@ -69,21 +76,21 @@ def _suspect_refusing_nodes(turn: GossipTurn, nodes: list[Node]) -> None:
     failure.mark_pfail(turn, nodes, is_fast_failure=True)
 
 
-def suggests_process_exited(node: Node, event: inputs.LinkFailed) -> bool:
+def suggests_process_exited(node: Node, event: inputs.ConnectFailed) -> bool:
     """Return whether a failed connection attempt suggests that the process has exited."""
-    return event.is_refused and node.inbound is None
+    return event.is_refused and node.inbound_link is None
 
 
 def is_fast_failure_enabled_everywhere(turn: GossipTurn) -> bool:
     """Return whether all members that aren't failing use early suspicion."""
-    return turn.config.suspect_on_refusal and all(
-        node.suspects_on_refusal or node.is_failing for node in turn.state.members()
+    return turn.config.suspects_on_refused_connect and all(
+        node.suspects_on_refused_connect or node.is_failing for node in turn.state.other_members()
     )
 
 
-def is_awaited(node: Node) -> bool:
+def wants_full_node_timeout(node: Node) -> bool:
     """Return whether a member has asked for the full node timeout in which to restart."""
-    return node.prefers_restart
+    return node.prefers_restart_to_failover
 
 
 def has_quorum_without(turn: GossipTurn, node: Node) -> bool:
@@ -98,8 +105,10 @@ def has_quorum_without(turn: GossipTurn, node: Node) -> bool:
 def may_be_replaced_unnoticed(turn: GossipTurn) -> bool:
     """Return whether the voters that refuse this primary could elect its replica unnoticed."""
     state, myself = turn.state, turn.state.myself
-    if not myself.slot_mask or turn.config.prefers_restart:
+    if not myself.slot_mask or turn.config.prefers_restart_to_failover:
         return False
-    return sum(voter.is_refusing for voter in state.voters.values()) >= state.quorum and any(
+    return sum(
+        voter.is_refusing_connections for voter in state.voters.values()
+    ) >= state.quorum and any(
         not replica.is_linked and not replica.has_timed_out for replica in state.replicas_of(myself)
     )

@@ -30,7 +30,7 @@ instead.
 import heapq
 from typing import Final
 
-from . import availability, fast_failure, former_voters, promises
+from . import availability, fast_failure, former_voters, no_failover_promises
 from .failover_state import Phase
 from .failure import MAX_VOTERS_TO_NOTIFY
 from .heartbeat import TICK_MS
@@ -57,14 +57,14 @@ def silence_limit_ms(turn: GossipTurn) -> int:
 
 def on_tick(turn: GossipTurn) -> None:
     """Check whether this primary is in contact, and ping the nodes that could confirm it."""
-    fence, now = turn.state.fence, turn.now
+    fence, now = turn.state.fencing, turn.now
     if not _is_subject_to_fencing(turn):
-        _reset(turn)
+        _reset_fencing(turn)
         return
-    offset = turn.local.offset()
-    has_written, fence.offset = offset != fence.offset, offset
+    offset = turn.local_data.replication_offset()
+    has_written, fence.last_checked_offset = offset != fence.last_checked_offset, offset
     seen_at = fence.election_seen_at
-    if seen_at is not None and now - seen_at >= promises.rejoin_delay_ms(turn.config):
+    if seen_at is not None and now - seen_at >= no_failover_promises.rejoin_delay_ms(turn.config):
         fence.election_seen_at = None
     if fence.unconfirmed_since is None and (has_written or _has_late_replica(turn)):
         fence.unconfirmed_since = now
@@ -87,7 +87,7 @@ def after_step(turn: GossipTurn) -> None:
     if _is_subject_to_fencing(turn):
         _update_fencing(turn)
     else:
-        _reset(turn)
+        _reset_fencing(turn)
 
 
 def _is_subject_to_fencing(turn: GossipTurn) -> bool:
@@ -100,8 +100,8 @@ def _is_subject_to_fencing(turn: GossipTurn) -> bool:
     )
 
 
-def _reset(turn: GossipTurn) -> None:
-    fence = turn.state.fence
+def _reset_fencing(turn: GossipTurn) -> None:
+    fence = turn.state.fencing
     fence.last_contact_at, fence.unconfirmed_since = turn.now, None
     _set_fenced(turn, is_fenced=False)
 
@@ -120,7 +120,7 @@ def _is_failover_candidate(state: ClusterState, node: Node) -> bool:
     A failure only counts once this primary has been in contact since. While it is cut off, it can
     reach a quorum with old failure reports about a replica that has recovered and replaced it.
     """
-    is_confirmed = (node.failed_at or 0) <= state.fence.last_contact_at
+    is_confirmed = (node.failed_at or 0) <= state.fencing.last_contact_at
     is_dead = node.is_confirmed_failed and is_confirmed and not state.former_voters
     return node.replica_of == state.myself.node_id and not is_dead
 
@@ -131,15 +131,15 @@ def _failover_candidates(state: ClusterState) -> list[Node]:
 
 def _update_fencing(turn: GossipTurn) -> None:
     """Evaluate the replies received so far, and hold or release writes accordingly."""
-    state, fence, now = turn.state, turn.state.fence, turn.now
-    if _is_fenced(turn) and fence.epoch != state.current_epoch:
+    state, fence, now = turn.state, turn.state.fencing, turn.now
+    if _is_fenced(turn) and fence.last_checked_epoch != state.current_epoch:
         # The new epoch may belong to our successor, whose claim can arrive after a voter's reply.
         fence.election_seen_at = now
-    fence.epoch = state.current_epoch
+    fence.last_checked_epoch = state.current_epoch
     replicas = _failover_candidates(state)
     contact_at = min((replica.replied_at for replica in replicas), default=now)
     if contact_at < now - _RECENT_CONTACT_MS and fence.election_seen_at is None:
-        contact_at = max(contact_at, _voters_replied_at(turn))
+        contact_at = max(contact_at, _enough_voters_replied_at(turn))
     fence.last_contact_at = max(fence.last_contact_at, contact_at)
     if fence.unconfirmed_since is not None and _is_fast_failover_ruled_out(
         turn, replicas, fence.unconfirmed_since
@@ -157,18 +157,23 @@ def _is_fast_failover_ruled_out(
     turn: GossipTurn, replicas: list[Node], unconfirmed_since: int
 ) -> bool:
     """Return whether an early election has been ruled out since `unconfirmed_since`."""
-    fence, since = turn.state.fence, unconfirmed_since - _RECENT_CONTACT_MS
+    fence, since = turn.state.fencing, unconfirmed_since - _RECENT_CONTACT_MS
     if fence.last_contact_at >= since:
         return True
     # An acknowledgment doesn't release held writes, because it may have been delayed on a broken
     # link.
-    if not _is_fenced(turn) and all(_has_acknowledged(turn, node, since) for node in replicas):
+    if not _is_fenced(turn) and all(
+        _has_replica_acked_since(turn, node, since) for node in replicas
+    ):
         return True
-    return turn.config.prefers_restart or not fast_failure.is_fast_failure_enabled_everywhere(turn)
+    return (
+        turn.config.prefers_restart_to_failover
+        or not fast_failure.is_fast_failure_enabled_everywhere(turn)
+    )
 
 
-def _has_acknowledged(turn: GossipTurn, replica: Node, since: int) -> bool:
-    silence_ms = turn.local.replica_silence_ms(replica.node_id)
+def _has_replica_acked_since(turn: GossipTurn, replica: Node, since: int) -> bool:
+    silence_ms = turn.local_data.replica_silence_ms(replica.node_id)
     return silence_ms is not None and turn.now - silence_ms >= since
 
 
@@ -181,7 +186,7 @@ def _voters_to_ping(state: ClusterState) -> list[Node]:
     )
 
 
-def _voters_replied_at(turn: GossipTurn) -> int:
+def _enough_voters_replied_at(turn: GossipTurn) -> int:
     """Return the latest time since which enough voters have replied to block an election."""
     state = turn.state
     medians = []

@@ -44,12 +44,12 @@ def on_tick(turn: GossipTurn) -> None:
 def _record_voter_change(turn: GossipTurn) -> None:
     state = turn.state
     before, had_replicas = state.last_voters
-    if len(state.owners) > MIN_VOTERS and not had_replicas:
+    if len(state.slot_owners) > MIN_VOTERS and not had_replicas:
         # Large clusters are not affected, and shouldn't pay for the comparison.
         state.last_voters = (), False
         return
     voter_ids = tuple(sorted(state.voters))
-    has_replicas = len(voter_ids) > len(state.owners)
+    has_replicas = len(voter_ids) > len(state.slot_owners)
     if before and before != voter_ids and (had_replicas or has_replicas):
         state.former_voters[before] = turn.now
     state.last_voters = voter_ids, has_replicas
@@ -68,7 +68,7 @@ def _known_voters(state: ClusterState, voter_ids: tuple[NodeId, ...]) -> list[No
     return [state.nodes[each] for each in voter_ids if each in state.nodes]
 
 
-def has_former_majorities(state: ClusterState) -> bool:
+def reaches_former_majorities(state: ClusterState) -> bool:
     """Return whether this node reaches a majority of each set of former voters."""
     return all(
         2 * sum(not voter.is_failing for voter in voters) > len(voters)

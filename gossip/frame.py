@@ -18,20 +18,20 @@ from attrs import frozen
 
 from . import limits
 from .messages import BadPacket, BadPacketReason, MessageType
-from .wire import LIGHT_BIT
+from .wire import LIGHT_HEADER_BIT
 
 
-class Need(enum.Enum):
+class NeedDataSentinel(enum.Enum):
     """Sentinel returned when no complete frame is available."""
 
-    DATA = "incomplete frame"
+    NEED_DATA = "incomplete frame"
 
 
-NEED_DATA: Final = Need.DATA
-NeedData: TypeAlias = Literal[Need.DATA]
+NEED_DATA: Final = NeedDataSentinel.NEED_DATA
+NeedData: TypeAlias = Literal[NeedDataSentinel.NEED_DATA]
 
 _PREFIX_STRUCT: Final = struct.Struct(">4sIH2xH2x")
-assert _PREFIX_STRUCT.size == limits.PREFIX_BYTES
+assert _PREFIX_STRUCT.size == limits.FRAME_PREFIX_BYTES
 
 _FIXED_BODY_BYTES_BY_TYPE: Final[dict[int, int]] = {
     MessageType.FAIL: limits.NODE_ID_CHARS,
@@ -58,14 +58,16 @@ class FrameLimits:
 
     def max_frame_bytes(self, type_number: int) -> int:
         """Return the maximum length of a frame with this type field."""
-        base_type = type_number & ~LIGHT_BIT
+        base_type = type_number & ~LIGHT_HEADER_BIT
         body_bytes = _FIXED_BODY_BYTES_BY_TYPE.get(base_type)
         if body_bytes is not None:
             return limits.HEADER_BYTES + body_bytes
         if self.is_unknown_node:
             return limits.MAX_UNKNOWN_NODE_FRAME_BYTES
         if base_type in _BULK_TYPES:
-            return limits.HEADER_BYTES + limits.PUBLISH_LENGTHS_BYTES + 2 * self.max_bulk_bytes
+            return (
+                limits.HEADER_BYTES + limits.PUBLISH_LENGTH_FIELDS_BYTES + 2 * self.max_bulk_bytes
+            )
         # A peer may have more members in its table than we do, especially if this node is new.
         entry_count = max(limits.MIN_GOSSIP_ENTRY_CAPACITY, 2 * self.known_node_count)
         return (
@@ -83,9 +85,9 @@ class FrameReader:
         #: validated.
         self.limits = frame_limits
         self._buffer = bytearray()
-        self._start = 0
-        #: The length of the frame at `_start`, or 0 until its prefix has been checked.
-        self._frame_bytes = 0
+        self._frame_start = 0
+        #: The length of the frame at `_frame_start`, or 0 until its prefix has been checked.
+        self._frame_length = 0
         self._framing_error: BadPacketReason | None = None
         self._is_drained = True
 
@@ -105,46 +107,48 @@ class FrameReader:
         """Return the next complete frame or `NEED_DATA`. Raise BadPacket on a framing error."""
         if self._framing_error is not None:
             raise BadPacket(self._framing_error)
-        if self._frame_bytes == 0:
+        if self._frame_length == 0:
             self._validate_prefix()
-        end = self._start + self._frame_bytes
-        if self._frame_bytes == 0 or len(self._buffer) < end:
+        end = self._frame_start + self._frame_length
+        if self._frame_length == 0 or len(self._buffer) < end:
             self._compact()
             self._is_drained = True
             return NEED_DATA
         with memoryview(self._buffer) as view:
-            frame = bytes(view[self._start : end])
-        self._start = end
-        self._frame_bytes = 0
+            frame = bytes(view[self._frame_start : end])
+        self._frame_start = end
+        self._frame_length = 0
         return frame
 
     def _validate_prefix(self) -> None:
-        """Set `_frame_bytes` once the prefix is complete and valid."""
-        prefix = bytes(self._buffer[self._start : self._start + limits.PREFIX_BYTES])
+        """Set `_frame_length` once the prefix is complete and valid."""
+        prefix = bytes(
+            self._buffer[self._frame_start : self._frame_start + limits.FRAME_PREFIX_BYTES]
+        )
         if not limits.SIGNATURE.startswith(prefix[:4]):
             self._raise_framing_error(BadPacketReason.BAD_SIGNATURE)
         if len(prefix) >= 8 and int.from_bytes(prefix[4:8], "big") < limits.LIGHT_HEADER_BYTES:
             self._raise_framing_error(BadPacketReason.TOO_SHORT)
         if len(prefix) >= 10 and int.from_bytes(prefix[8:10], "big") != limits.PROTOCOL_VERSION:
             self._raise_framing_error(BadPacketReason.BAD_VERSION)
-        if len(prefix) < limits.PREFIX_BYTES:
+        if len(prefix) < limits.FRAME_PREFIX_BYTES:
             return
         _signature, length, _version, type_number = _PREFIX_STRUCT.unpack(prefix)
-        if not type_number & LIGHT_BIT and length < limits.HEADER_BYTES:
+        if not type_number & LIGHT_HEADER_BIT and length < limits.HEADER_BYTES:
             self._raise_framing_error(BadPacketReason.TOO_SHORT)
         if length > self.limits.max_frame_bytes(type_number):
             self._raise_framing_error(BadPacketReason.OVER_LIMIT)
-        self._frame_bytes = length
+        self._frame_length = length
 
     def _raise_framing_error(self, reason: BadPacketReason) -> None:
         self._framing_error = reason
         self._is_drained = True
         self._buffer = bytearray()
-        self._start = 0
+        self._frame_start = 0
         raise BadPacket(reason)
 
     def _compact(self) -> None:
         """Discard consumed frames, moving any partial frame to the start of the buffer."""
-        if self._start:
-            del self._buffer[: self._start]
-            self._start = 0
+        if self._frame_start:
+            del self._buffer[: self._frame_start]
+            self._frame_start = 0

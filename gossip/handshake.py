@@ -64,7 +64,7 @@ def try_start_handshake(
     node = Node(new_node_id(turn.rng), flags, turn.now, ip=address, expected_id=expected_id)
     node.port, node.pport, node.cport = ports
     node.shard_id = new_node_id(turn.rng)
-    turn.state.enter(node, turn.rng)
+    turn.state.add_node(node, turn.rng)
     turn.emit(events.HandshakeStarted(address, cport))
     turn.open_link(node)
     return None
@@ -78,7 +78,7 @@ def parse_ip_address(text: str) -> str | None:
         return None
 
 
-def expire_handshake(turn: GossipTurn, node: Node) -> bool:
+def end_handshake_if_expired(turn: GossipTurn, node: Node) -> bool:
     """End a handshake if it has timed out, and return whether it was ended."""
     if not node.in_handshake or turn.now - node.created_at <= turn.config.handshake_timeout_ms:
         return False
@@ -93,7 +93,7 @@ def _end_handshake(turn: GossipTurn, node: Node, reason: reasons.HandshakeEndRea
 
 def is_from_other_cluster(state: ClusterState, header: Header) -> bool:
     """Return whether the sender and this node are known to belong to different clusters."""
-    return state.cluster_tag != 0 and header.cluster_tag not in (0, state.cluster_tag)
+    return state.cluster_id_hash != 0 and header.cluster_id_hash not in (0, state.cluster_id_hash)
 
 
 def on_other_cluster_message(
@@ -141,7 +141,7 @@ def on_handshake_reply(turn: GossipTurn, node: Node, link: Link, message: Heartb
         if (known.ip, known.port, known.pport, known.cport) != (ip, *ports):
             turn.set_node_address(known, ip, ports)
         return None
-    state.rename(node, header.sender)
+    state.change_node_id(node, header.sender)
     node.expected_id = None
     role = NodeFlag.REPLICA if header.replica_of else NodeFlag.PRIMARY
     # The node may not have added us yet, so keep sending MEET until it pings us.
@@ -150,11 +150,11 @@ def on_handshake_reply(turn: GossipTurn, node: Node, link: Link, message: Heartb
     node.port, node.pport, node.cport = header.port, header.pport, header.cport
     if header.ip:
         node.ip = header.ip
-    state.attach(link)
+    state.mark_outbound_link_up(link)
     mark_replica_migration_target(turn, node)
     state.banned_until.pop(node.node_id, None)
     turn.emit(events.NodeJoined(node.node_id))
-    turn.changed()
+    turn.schedule_save_and_health_check()
     return node
 
 
@@ -164,11 +164,11 @@ def on_wrong_identity(turn: GossipTurn, node: Node, found_node_id: str) -> None:
     The member has no address until it contacts us again.
     """
     turn.emit(events.AddressLost(node.node_id, found_node_id))
-    turn.close_link(node.link, reasons.LinkCloseReason.WRONG_IDENTITY)
-    turn.state.set_flag(node, NodeFlag.NOADDR)
+    turn.close_link(node.outbound_link, reasons.LinkCloseReason.WRONG_IDENTITY)
+    turn.state.set_unhealthy_flag(node, NodeFlag.NOADDR)
     node.ip, node.port, node.pport, node.cport = "", 0, 0, 0
     record_connect_failure(turn, node)
-    turn.save()
+    turn.schedule_save()
 
 
 def update_address(turn: GossipTurn, node: Node, link: Link, header: Header) -> None:
@@ -189,4 +189,4 @@ def discover_own_address(turn: GossipTurn, link: Link, *, is_meet: bool) -> None
     if is_meet or not myself.ip:
         myself.ip = link.local_ip
         turn.emit(events.OwnAddressLearned(myself.ip))
-        turn.save()
+        turn.schedule_save()

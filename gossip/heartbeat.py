@@ -25,15 +25,15 @@ from . import (
     failure,
     fast_failure,
     messages,
+    no_failover_promises,
     open_slots,
-    promises,
     reasons,
     succession,
 )
 from .claims import must_confirm_claim, on_claim, send_updates
-from .handshake import discover_own_address, expire_handshake, update_address
+from .handshake import discover_own_address, end_handshake_if_expired, update_address
 from .links import backed_off_timeout_ms, connect_if_due
-from .liveness import UNTRUSTED_NODE_FLAGS, parse_section
+from .liveness import UNTRUSTED_NODE_FLAGS, parse_gossip_section
 from .members import BAN_DURATION_MS, add_node_from_gossip, forget_node, is_banned
 from .packets import GOSSIP_SECTION_REUSE_TICKS, reply_to_ping, send_ping
 from .roles import record_role, resolve_chained_replication, set_shard_id
@@ -44,7 +44,7 @@ RANDOM_PING_TICKS: Final = 10
 RANDOM_PING_SAMPLE_SIZE: Final = 5
 MAX_FORCED_PINGS_PER_SECOND: Final = 25
 #: How often a large cluster checks each member per ping interval.
-CHECKS_PER_INTERVAL: Final = 5
+MEMBER_CHECKS_PER_PING_INTERVAL: Final = 5
 #: The interval at which `GossipCore.tick` should be called.
 TICK_MS: Final = 100
 SMALL_CLUSTER_PING_INTERVAL_MS: Final = 1_000
@@ -72,7 +72,7 @@ def on_tick(turn: GossipTurn) -> None:
     if not state.is_large_cluster or state.ticks % GOSSIP_SECTION_REUSE_TICKS == 0:
         state.cached_gossip_section = None
     for node in list(state.unlinked_nodes):
-        if not expire_handshake(turn, node):
+        if not end_handshake_if_expired(turn, node):
             connect_if_due(turn, node)
     if state.ticks % RANDOM_PING_TICKS == 0 and state.gossip_order:
         _ping_a_random_node(turn)
@@ -90,7 +90,7 @@ def _ping_migration_targets(turn: GossipTurn) -> None:
     after a few seconds.
     """
     state = turn.state
-    for slot in sorted(state.withheld_slots & state.migrating_to.keys()):
+    for slot in sorted(state.unadvertised_slots & state.migrating_to.keys()):
         target = state.maybe_member(state.migrating_to[slot])
         if target is not None and target.ping_sent_at is None:
             send_ping(turn, target)
@@ -101,7 +101,7 @@ def _ping_overdue_nodes(turn: GossipTurn) -> None:
     state, interval_ms = turn.state, ping_interval_ms(turn)
     tick_count, node_count = 1, len(state.gossip_order)
     if state.is_large_cluster:
-        tick_count = max(1, interval_ms // CHECKS_PER_INTERVAL // TICK_MS)
+        tick_count = max(1, interval_ms // MEMBER_CHECKS_PER_PING_INTERVAL // TICK_MS)
         node_count = _assign_liveness_bits(state)
     first = state.ping_check_cursor if state.ping_check_cursor < node_count else 0
     state.ping_check_cursor = first + -(-node_count // tick_count)
@@ -118,22 +118,22 @@ def _ping_overdue_nodes(turn: GossipTurn) -> None:
 
 def _assign_liveness_bits(state: ClusterState) -> int:
     """Assign each node a liveness bit if that hasn't been done, and return the bit count."""
-    if not state.liveness.trusted_mask:
+    if not state.liveness.healthy_nodes_mask:
         for node in state.gossip_order:
             _trust_if_healthy(state, node)
-    return len(state.liveness.bit_index.ids)
+    return len(state.liveness.bit_index.ids_by_bit)
 
 
 def _silent_members(state: ClusterState, latest: int, first: int) -> list[Node]:
     """Return the members in this batch that haven't replied to any node since `latest`."""
-    since_s = state.wall_ms(latest) // 1000 + 1
+    since_s = state.to_unix_ms(latest) // 1000 + 1
     found = state.liveness.silent_node_ids(first, state.ping_check_cursor, since_s)
     return [state.nodes[node_id] for node_id in found if node_id in state.nodes]
 
 
 def _trust_if_healthy(state: ClusterState, node: Node) -> None:
-    if not node.flags & UNTRUSTED_NODE_FLAGS and node not in state.reports:
-        state.liveness.trust(node.node_id)
+    if not node.flags & UNTRUSTED_NODE_FLAGS and node not in state.failure_reports:
+        state.liveness.mark_healthy(node.node_id)
 
 
 def _ping_a_random_node(turn: GossipTurn) -> None:
@@ -150,7 +150,7 @@ def _ping_a_random_node(turn: GossipTurn) -> None:
 
 
 def _reconnect_if_silent(turn: GossipTurn, node: Node) -> None:
-    link, now, timeout_ms = node.link, turn.now, turn.config.node_timeout_ms
+    link, now, timeout_ms = node.outbound_link, turn.now, turn.config.node_timeout_ms
     if link is None or not link.is_up or node.ping_sent_at is None:
         return
     silent_ms = now - max(node.ping_sent_at, link.data_received_at or 0, link.created_at)
@@ -171,7 +171,7 @@ def on_ping(turn: GossipTurn, link: Link, sender: Node, message: messages.Heartb
     discover_own_address(turn, link, is_meet=isinstance(message, messages.Meet))
     update_address(turn, sender, link, message.header)
     _process_heartbeat(turn, link, sender, message)
-    promised = promises.on_promise_request(turn, sender, message.header)
+    promised = no_failover_promises.on_promise_request(turn, sender, message.header)
     endorses = epoch_reservations.should_endorse(turn, sender, message.header)
     reply_to_ping(
         turn, link, message.header, sender, granted_promise_id=promised, endorses=endorses
@@ -180,11 +180,11 @@ def on_ping(turn: GossipTurn, link: Link, sender: Node, message: messages.Heartb
 
 def on_pong(turn: GossipTurn, link: Link, sender: Node, message: messages.Pong) -> None:
     """Process a member's PONG, which may be unsolicited."""
-    if not link.is_inbound and link is sender.link:
+    if not link.is_inbound and link is sender.outbound_link:
         failure.on_pong(turn, sender)
         epoch_reservations.record_endorsement(turn, sender, message.header)
     _process_heartbeat(turn, link, sender, message)
-    promises.on_promise_reply(turn, sender, message.header)
+    no_failover_promises.on_promise_reply(turn, sender, message.header)
 
 
 def on_unknown_node_ping(
@@ -206,9 +206,9 @@ def _process_heartbeat(
     else:
         sender.flags &= ~messages.NodeFlag.EXTENSIONS_SUPPORTED
     fast_failure.record_fast_failure_flags(sender, header)
-    link.has_planner = bool(header.message_flags & messages.MessageFlag.HAS_PLANNER)
+    link.peer_has_planner = bool(header.message_flags & messages.MessageFlag.HAS_PLANNER)
     _process_role_and_slots(turn, link, sender, header)
-    if turn.state.withheld_slots:
+    if turn.state.unadvertised_slots:
         open_slots.resume_claiming_withheld_slots(turn, sender, header)
     if turn.state.is_large_cluster:
         _process_large_cluster_gossip(turn, sender, message.gossip)
@@ -226,9 +226,9 @@ def is_stale_heartbeat(sender: Node, header: messages.Header) -> bool:
     return header.current_epoch < sender.seen_current_epoch
 
 
-def _predates_handover(turn: GossipTurn, sender: Node, header: messages.Header) -> bool:
+def _predates_slot_handover(turn: GossipTurn, sender: Node, header: messages.Header) -> bool:
     """Return whether a heartbeat is older than a handover that was reported outside the bus."""
-    took_at = sender.took_slots_at
+    took_at = sender.took_our_slots_at
     is_recent = took_at is not None and turn.now - took_at < turn.config.node_timeout_ms
     return is_recent and not header.replica_of and header.config_epoch < sender.config_epoch
 
@@ -245,7 +245,7 @@ def has_unchanged_slots(state: ClusterState, owner: Node, header: messages.Heade
 def _process_role_and_slots(
     turn: GossipTurn, link: Link, sender: Node, header: messages.Header
 ) -> None:
-    late = is_stale_heartbeat(sender, header) or _predates_handover(turn, sender, header)
+    late = is_stale_heartbeat(sender, header) or _predates_slot_handover(turn, sender, header)
     sender.seen_current_epoch = max(header.current_epoch, sender.seen_current_epoch)
     if late:
         turn.emit(events.LateHeartbeat(sender.node_id, header.current_epoch))
@@ -257,7 +257,7 @@ def _process_role_and_slots(
     if sender.is_primary and header.replica_of and sender.shard_id == state.myself.shard_id:
         # A shard has one vote per epoch, and our predecessor may have used it.
         epochs.mark_vote_used(turn, header.current_epoch)
-        turn.save(sync=True)
+        turn.schedule_save(sync=True)
     record_role(turn, sender, header.replica_of)
     primary = state.shard_primary(sender)
     # The header of a new replica contains the slots of its primary. Treat it as an UPDATE about
@@ -275,9 +275,9 @@ def _process_role_and_slots(
             _raise_config_epoch(turn, sender, header)
     else:
         if sender.is_primary:
-            had_no_slots = sender.node_id not in state.owners
+            had_no_slots = sender.node_id not in state.slot_owners
             _process_slot_claim(turn, sender, header)
-            if had_no_slots and sender.node_id in state.owners:
+            if had_no_slots and sender.node_id in state.slot_owners:
                 failure.on_new_voter(turn, sender)
         send_updates(turn, sender, header.config_epoch, header.slots)
     if sender.is_primary and header.config_epoch == state.myself.config_epoch:
@@ -293,7 +293,7 @@ def _raise_config_epoch(turn: GossipTurn, node: Node, header: messages.Header) -
     if header.config_epoch > node.config_epoch:
         node.config_epoch = header.config_epoch
         epochs.raise_current_epoch(turn, header.config_epoch)
-        turn.save(sync=True)
+        turn.schedule_save(sync=True)
 
 
 def _process_large_cluster_gossip(
@@ -302,11 +302,13 @@ def _process_large_cluster_gossip(
     """Process gossip in a large cluster, handling only unusual entries individually."""
     state = turn.state
     liveness = state.liveness
-    parsed = parse_section(gossip, liveness.bit_index)
-    liveness.merge_reply_times(parsed, state.wall_ms(turn.now + CLOCK_TOLERANCE_MS) // 1000)
-    untrusted_ids = liveness.bit_index.ids_in(parsed.mask & ~liveness.trusted_mask)
+    parsed = parse_gossip_section(gossip, liveness.bit_index)
+    liveness.merge_reply_times(parsed, state.to_unix_ms(turn.now + CLOCK_TOLERANCE_MS) // 1000)
+    untrusted_ids = liveness.bit_index.ids_in(
+        parsed.trusted_nodes_mask & ~liveness.healthy_nodes_mask
+    )
     for entry in [
-        *[parsed.entries[node_id] for node_id in untrusted_ids],
+        *[parsed.trusted_entries[node_id] for node_id in untrusted_ids],
         *parsed.untrusted_entries,
     ]:
         _process_gossip_entry(turn, sender, entry)
@@ -371,8 +373,8 @@ def _process_extensions(
     if not message.extensions and message.header.message_flags & messages.MessageFlag.EXT_DATA:
         # The sender hasn't discovered yet that this node supports extensions.
         return
-    if turn.state.own_bans and isinstance(message, messages.Ping):
-        _lift_own_ban(turn, sender, message)
+    if turn.state.bans_against_myself and isinstance(message, messages.Ping):
+        _clear_own_ban_if_lifted(turn, sender, message)
     names = {messages.Hostname: "", messages.HumanNodename: ""}
     shard_id = ""
     for extension in message.extensions:
@@ -391,18 +393,18 @@ def _process_extensions(
             names[messages.Hostname],
             names[messages.HumanNodename],
         )
-        turn.save()
+        turn.schedule_save()
     primary = turn.state.shard_primary(sender)
     if not shard_id and primary is not None:
         shard_id = primary.shard_id
     set_shard_id(turn, sender, shard_id)
 
 
-def _lift_own_ban(turn: GossipTurn, sender: Node, ping: messages.Ping) -> None:
+def _clear_own_ban_if_lifted(turn: GossipTurn, sender: Node, ping: messages.Ping) -> None:
     """End a node's ban of this one early, for example after its restart. It only pings members."""
     bans = (each for each in ping.extensions if isinstance(each, messages.ForgottenNode))
     is_still_banned = any(ban.node_id == turn.state.myself.node_id for ban in bans)
-    if not is_still_banned and turn.state.own_bans.pop(sender.node_id, None) is not None:
+    if not is_still_banned and turn.state.bans_against_myself.pop(sender.node_id, None) is not None:
         turn.must_check_health = True
 
 
@@ -414,7 +416,9 @@ def _process_forgotten_node(
     if node is state.myself and turn.config.has_planner:
         # The planner has given this node's slots away. The others still answer its pings, but don't
         # correct its claims until the ban ends.
-        state.own_bans[sender.node_id] = turn.now + min(extension.ttl_s * 1000, BAN_DURATION_MS)
+        state.bans_against_myself[sender.node_id] = turn.now + min(
+            extension.ttl_s * 1000, BAN_DURATION_MS
+        )
         turn.must_check_health = True
     if node is None or node is state.myself or node is sender or extension.ttl_s == 0:
         return

@@ -7,7 +7,7 @@ from typing import Protocol, TypeAlias
 
 from attrs import frozen
 
-from ..slots.history import Tip
+from ..slots.history import BranchTip
 from .config import Config
 from .messages import Message, NodeId
 from .records import record
@@ -20,7 +20,7 @@ LinkId: TypeAlias = int
 class LocalData(Protocol):
     """The interface through which the core queries the node's dataset on demand."""
 
-    def offset(self) -> int:
+    def replication_offset(self) -> int:
         """Return the replication offset.
 
         On a replica, this is the amount received from its *current* primary. It's 0 until the first
@@ -28,19 +28,19 @@ class LocalData(Protocol):
         comparable.
         """
 
-    def tip(self) -> Tip | None:
+    def history_tip(self) -> BranchTip | None:
         """Return the newest tip of the data's history in this shard, or None while loading."""
 
     def primary_silence_ms(self) -> int | None:
         """Return how long the link to the primary has been down or idle; None if never up."""
 
-    def stream_silence_ms(self) -> int | None:
+    def current_primary_silence_ms(self) -> int | None:
         """Return the time since the *current* primary last sent data; None if not synced."""
 
     def replica_silence_ms(self, node_id: NodeId) -> int | None:
         """Return how long a replica's replication link has been silent, or None without a link."""
 
-    def keys_in_slot(self, slot: int) -> int:
+    def count_keys_in_slot(self, slot: int) -> int:
         """Return the number of keys in a slot."""
 
     def total_key_count(self) -> int:
@@ -74,7 +74,7 @@ class LinkEstablished:
 
 
 @frozen
-class LinkFailed:
+class ConnectFailed:
     """An outbound connection failed."""
 
     link_id: LinkId
@@ -127,7 +127,7 @@ class WallClockChanged:
 Input: TypeAlias = (
     LinkAccepted
     | LinkEstablished
-    | LinkFailed
+    | ConnectFailed
     | LinkClosed
     | PartialMessageReceived
     | MessageReceived

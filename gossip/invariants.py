@@ -30,9 +30,9 @@ def check_all(state: ClusterState) -> None:
         max(len(state.unlinked_nodes), len(state.awaiting_pong)) <= others,
         "a removed node is still tracked",
     )
-    for node_id in state.liveness.bit_index.ids_in(state.liveness.trusted_mask):
+    for node_id in state.liveness.bit_index.ids_in(state.liveness.healthy_nodes_mask):
         trusted_node = state.nodes[node_id]
-        if trusted_node.flags & UNTRUSTED_NODE_FLAGS or trusted_node in state.reports:
+        if trusted_node.flags & UNTRUSTED_NODE_FLAGS or trusted_node in state.failure_reports:
             raise BrokenInvariant("liveness gossip must only be trusted for healthy nodes")
     for link_id, link in state.links.items():
         if link.link_id != link_id:
@@ -45,7 +45,7 @@ def _find_node_violation(state: ClusterState, node_id: NodeId, node: Node) -> st
     flags, mask = node.flags, node.slot_mask
     if node.node_id != node_id:
         return "a node is stored under the wrong ID"
-    if (mask != 0) != (node_id in state.owners):
+    if (mask != 0) != (node_id in state.slot_owners):
         return "the set of owners differs from the nodes with slots"
     if mask and not flags & NodeFlag.PRIMARY:
         return "only primaries may own slots"

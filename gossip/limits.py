@@ -19,13 +19,13 @@ SIGNATURE: Final = b"RCmb"
 PROTOCOL_VERSION: Final = 1
 #: The signature, length, version, port, type and count. This is enough to validate a frame's
 #: length.
-PREFIX_BYTES: Final = 16
+FRAME_PREFIX_BYTES: Final = 16
 HEADER_BYTES: Final = 2_256
-LIGHT_HEADER_BYTES: Final = PREFIX_BYTES
+LIGHT_HEADER_BYTES: Final = FRAME_PREFIX_BYTES
 GOSSIP_ENTRY_BYTES: Final = 104
 EXTENSION_HEADER_BYTES: Final = 8
 UPDATE_BODY_BYTES: Final = 8 + NODE_ID_CHARS + SLOTS_BITMAP_BYTES
-PUBLISH_LENGTHS_BYTES: Final = 8
+PUBLISH_LENGTH_FIELDS_BYTES: Final = 8
 MODULE_PREFIX_BYTES: Final = 13
 
 #: Default offset of the bus port from the client port.

@@ -40,7 +40,7 @@ def on_accepted(turn: GossipTurn, event: inputs.LinkAccepted) -> None:
     )
 
 
-def probe_sender_id(node_id: NodeId) -> NodeId:
+def toggle_probe_sender_id(node_id: NodeId) -> NodeId:
     """Convert a node's ID to the sender ID of its probes, or vice versa.
 
     If probes used the real ID, a member without a planner would mistake a probe's link for the
@@ -52,24 +52,24 @@ def probe_sender_id(node_id: NodeId) -> NodeId:
 def on_established(turn: GossipTurn, event: inputs.LinkEstablished) -> None:
     """Ping a node as soon as its link is up, so that the link isn't replaced as silent."""
     link = turn.state.links.get(event.link_id)
-    if link is not None and link.probe is not None:
-        header = evolve(turn.header(), sender=probe_sender_id(turn.state.myself.node_id))
-        turn.send_on(link, PlanMessage(header, link.probe.text))
+    if link is not None and link.probe_request is not None:
+        header = evolve(turn.header(), sender=toggle_probe_sender_id(turn.state.myself.node_id))
+        turn.send_on(link, PlanMessage(header, link.probe_request.payload))
     if link is None or link.node is None:
         return
     link.is_up, link.local_ip, link.created_at = True, event.local_ip, turn.now
-    link.node.is_refusing = False
-    turn.state.attach(link)
+    link.node.is_refusing_connections = False
+    turn.state.mark_outbound_link_up(link)
     send_ping(turn, link.node)
 
 
-def on_failed(turn: GossipTurn, event: inputs.LinkFailed) -> Node | None:
+def on_connect_failure(turn: GossipTurn, event: inputs.ConnectFailed) -> Node | None:
     """Handle a failed outbound connection. Return its node, or None if it has none."""
     link = turn.state.links.pop(event.link_id, None)
     if link is None or link.node is None:
         return None
     node = link.node
-    turn.state.detach(link)
+    turn.state.detach_link(link)
     record_connect_failure(turn, node)
     return node
 
@@ -80,7 +80,7 @@ def on_closed(turn: GossipTurn, event: inputs.LinkClosed) -> None:
     if link is None or link.node is None:
         return
     node = link.node
-    turn.state.detach(link)
+    turn.state.detach_link(link)
     if link.is_inbound:
         return
     if link.data_received_at is not None:
@@ -91,16 +91,16 @@ def on_closed(turn: GossipTurn, event: inputs.LinkClosed) -> None:
         record_connect_failure(turn, node)
 
 
-def on_data(turn: GossipTurn, event: inputs.PartialMessageReceived) -> None:
+def on_partial_message(turn: GossipTurn, event: inputs.PartialMessageReceived) -> None:
     """Record a partial message as a sign of life."""
     link = turn.state.links.get(event.link_id)
-    if link is not None and not is_stale(turn, link):
+    if link is not None and not close_if_stale(turn, link):
         link.data_received_at = turn.now
         if link.node is not None:
             record_activity(turn, link.node, link)
 
 
-def is_stale(turn: GossipTurn, link: Link) -> bool:
+def close_if_stale(turn: GossipTurn, link: Link) -> bool:
     """Return whether data on a link may be stale, and close the link if so.
 
     This is the case if the node is suspected and the link has been silent for the full timeout. The
@@ -128,24 +128,24 @@ def record_activity(turn: GossipTurn, node: Node, link: Link) -> None:
     The node may still be unable to receive our packets. Such a node considers the cluster down, and
     in that case its pings don't substitute for replies to ours.
     """
-    node.is_refusing = False
+    node.is_refusing_connections = False
     if node.reports_cluster_ok or not link.is_inbound:
         node.data_received_at = turn.now
-    if node.link is None and node.reconnect_at is not None:
+    if node.outbound_link is None and node.reconnect_at is not None:
         node.reconnect_at = None
 
 
 def attach_inbound_link(turn: GossipTurn, node: Node, link: Link) -> None:
     """Associate an inbound link with the member that opened it."""
-    if node.inbound is link:
+    if node.inbound_link is link:
         # A node sends only one ping during a handshake. This is the second, so it has accepted us
         # as a member.
         node.flags &= ~NodeFlag.MEET
         return
-    turn.close_link(node.inbound, reasons.LinkCloseReason.REPLACED)
-    turn.state.detach(link)
+    turn.close_link(node.inbound_link, reasons.LinkCloseReason.REPLACED)
+    turn.state.detach_link(link)
     link.node = node
-    node.inbound = link
+    node.inbound_link = link
 
 
 def connect_if_due(turn: GossipTurn, node: Node) -> None:
@@ -153,7 +153,7 @@ def connect_if_due(turn: GossipTurn, node: Node) -> None:
     if not node.has_address:
         start_failure_timer(turn, node)
         return
-    link = node.link
+    link = node.outbound_link
     if link is not None:
         timeout_ms = max(turn.config.node_timeout_ms // 2, MIN_CONNECT_TIMEOUT_MS)
         if _may_be_slow(turn, node):
@@ -173,7 +173,7 @@ def _may_be_slow(turn: GossipTurn, node: Node) -> bool:
 
     Other nodes are retried more often instead.
     """
-    link = node.inbound
+    link = node.inbound_link
     if link is None or link.data_received_at is None:
         return node.pong_received_at is None
     return turn.now - link.data_received_at <= turn.config.node_timeout_ms

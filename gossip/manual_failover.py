@@ -27,7 +27,7 @@ from .turn import GossipTurn
 
 TIMEOUT_MS: Final = 5_000
 #: The primary waits longer than the replica, so that it sees a last-moment win before it resumes.
-PRIMARY_MARGIN_MS: Final = 500
+PRIMARY_EXTRA_PAUSE_MS: Final = 500
 
 
 def start(turn: GossipTurn, *, force: bool, empty_at_offset: int | None) -> None:
@@ -37,8 +37,8 @@ def start(turn: GossipTurn, *, force: bool, empty_at_offset: int | None) -> None
     # An earlier automatic attempt must not delay this one.
     end_election(turn, reasons.ElectionEndReason.SUPERSEDED)
     state.election_retry_at = None
-    state.manual = ManualFailover(
-        turn.now + TIMEOUT_MS, empty_at_offset=empty_at_offset, can_start=force
+    state.manual_failover = ManualFailover(
+        turn.now + TIMEOUT_MS, primary_empty_at_offset=empty_at_offset, can_start=force
     )
     turn.emit(events.ManualFailoverStarted(state.myself.node_id))
     primary = state.primary_of(state.myself)
@@ -66,8 +66,8 @@ def on_request(turn: GossipTurn, replica: Node) -> None:
     if has_other_manual_failover(state, replica):
         turn.emit(events.ManualFailoverRefused(replica.node_id))
         return
-    ends_at = turn.now + TIMEOUT_MS + PRIMARY_MARGIN_MS
-    state.manual = ManualFailover(ends_at, replica_id=replica.node_id)
+    ends_at = turn.now + TIMEOUT_MS + PRIMARY_EXTRA_PAUSE_MS
+    state.manual_failover = ManualFailover(ends_at, replica_id=replica.node_id)
     turn.emit(events.ManualFailoverStarted(replica.node_id))
     turn.request_change(outputs.PauseWrites(ends_at))
     _send_paused_offset(turn, replica)
@@ -75,32 +75,32 @@ def on_request(turn: GossipTurn, replica: Node) -> None:
 
 def has_other_manual_failover(state: ClusterState, replica: Node) -> bool:
     """Return whether a failover to a different replica is in progress."""
-    return state.manual is not None and state.manual.replica_id != replica.node_id
+    return state.manual_failover is not None and state.manual_failover.replica_id != replica.node_id
 
 
 def record_paused_offset(turn: GossipTurn, sender: Node, header: Header) -> None:
     """Record the offset at which our primary has paused."""
-    state, manual = turn.state, turn.state.manual
+    state, manual = turn.state, turn.state.manual_failover
     if manual is None or not header.message_flags & MessageFlag.PAUSED:
         return
     if manual.primary_offset is None and sender.node_id == state.myself.replica_of:
-        manual.primary_offset = header.offset
-        turn.emit(events.PausedOffsetReceived(header.offset))
+        manual.primary_offset = header.replication_offset
+        turn.emit(events.PausedOffsetReceived(header.replication_offset))
 
 
-def on_progress(turn: GossipTurn) -> None:
+def on_replication_progress(turn: GossipTurn) -> None:
     """Start the election once this replica has caught up with the paused primary."""
-    manual = turn.state.manual
+    manual = turn.state.manual_failover
     if manual is None or manual.can_start or manual.primary_offset is None:
         return
-    if _has_caught_up(turn, manual.primary_offset, manual.empty_at_offset):
+    if _has_caught_up(turn, manual.primary_offset, manual.primary_empty_at_offset):
         manual.can_start = True
         turn.emit(events.OffsetReached(manual.primary_offset))
         elect(turn)
 
 
 def _has_caught_up(turn: GossipTurn, primary_offset: int, empty_at_offset: int | None) -> bool:
-    offset, primary = turn.local.offset(), turn.state.primary_of(turn.state.myself)
+    offset, primary = turn.local_data.replication_offset(), turn.state.primary_of(turn.state.myself)
     if empty_at_offset is not None:
         return max(offset, empty_at_offset) >= primary_offset
     # Offsets are only comparable within a history. If the primary has restarted with less data and
@@ -110,14 +110,14 @@ def _has_caught_up(turn: GossipTurn, primary_offset: int, empty_at_offset: int |
 
 def on_tick(turn: GossipTurn) -> None:
     """End an attempt that has timed out. Until then, the primary resends its offset."""
-    state, manual = turn.state, turn.state.manual
+    state, manual = turn.state, turn.state.manual_failover
     if manual is None:
         return
     if turn.now > manual.ends_at:
         end_manual_failover(turn, reasons.ManualFailoverEndReason.TIMEOUT)
         return
     if manual.replica_id is None:
-        on_progress(turn)
+        on_replication_progress(turn)
     else:
         replica = state.nodes.get(manual.replica_id)
         if replica is not None:

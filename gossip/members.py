@@ -44,7 +44,7 @@ def forget_node(
     turn.state.banned_until[node.node_id] = turn.now + ban_ms
     remove_node(turn, node)
     turn.emit(events.NodeForgotten(node.node_id, by))
-    turn.changed()
+    turn.schedule_save_and_health_check()
 
 
 def remove_node(turn: GossipTurn, node: Node) -> None:
@@ -56,10 +56,10 @@ def remove_node(turn: GossipTurn, node: Node) -> None:
         for slot in [slot for slot, peer in migrations.items() if peer == node.node_id]:
             del migrations[slot]
             turn.report_open_slots()
-    for reports in state.reports.values():
+    for reports in state.failure_reports.values():
         reports.pop(node.node_id, None)
-    turn.close_link(node.link, reasons.LinkCloseReason.REMOVED)
-    turn.close_link(node.inbound, reasons.LinkCloseReason.REMOVED)
+    turn.close_link(node.outbound_link, reasons.LinkCloseReason.REMOVED)
+    turn.close_link(node.inbound_link, reasons.LinkCloseReason.REMOVED)
     state.remove_node(node)
     primary = state.primary_of(node)
     if primary is not None and not state.replicas_of(primary):
@@ -72,14 +72,14 @@ def mark_replica_migration_target(turn: GossipTurn, node: Node) -> None:
         node.flags |= NodeFlag.MIGRATE_TO
 
 
-def add_without_address(turn: GossipTurn, node_id: NodeId) -> Node | None:
+def add_primary_without_address(turn: GossipTurn, node_id: NodeId) -> Node | None:
     """Add a primary of which only the ID is known. Return None if the table is full."""
     if len(turn.state.nodes) >= MAX_NODES:
         return None
     node = Node(node_id, NodeFlag.PRIMARY | NodeFlag.NOADDR, turn.now)
     node.shard_id = new_node_id(turn.rng)
-    turn.state.enter(node, turn.rng)
-    turn.save()
+    turn.state.add_node(node, turn.rng)
+    turn.schedule_save()
     return node
 
 
@@ -104,7 +104,7 @@ def add_node_from_gossip(turn: GossipTurn, entry: GossipEntry, by: Node) -> None
         cport=entry.cport,
         shard_id=new_node_id(turn.rng),
     )
-    turn.state.enter(node, turn.rng)
+    turn.state.add_node(node, turn.rng)
     mark_replica_migration_target(turn, node)
     turn.emit(events.NodeLearned(node.node_id, by.node_id))
-    turn.save()
+    turn.schedule_save()

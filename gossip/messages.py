@@ -17,7 +17,7 @@ from typing import Final, TypeAlias
 
 from attrs import field, frozen
 
-from ..slots.history import Tip
+from ..slots.history import BranchTip
 from .limits import SLOTS_BITMAP_BYTES
 from .records import record
 
@@ -25,7 +25,7 @@ NodeId: TypeAlias = str
 
 NO_SLOTS: Final = bytes(SLOTS_BITMAP_BYTES)
 #: Cache size for formatted bitmaps. Most bitmaps don't change between two saves of nodes.conf.
-_FORMAT_CACHE_SIZE: Final = 2048
+_SLOTS_FORMAT_CACHE_SIZE: Final = 2048
 
 
 def slot_ranges(slots: bytes) -> Iterator[tuple[int, int]]:
@@ -41,7 +41,7 @@ def slot_ranges(slots: bytes) -> Iterator[tuple[int, int]]:
         first = edges.find("1", range_end + 1)
 
 
-@lru_cache(_FORMAT_CACHE_SIZE)
+@lru_cache(_SLOTS_FORMAT_CACHE_SIZE)
 def format_slots(slots: bytes) -> str:
     """Format a bitmap as in nodes.conf and CLUSTER NODES, for example `0-100 200`."""
     return " ".join(
@@ -116,7 +116,8 @@ class MessageFlag:
     """Wire flags that describe a message or the current state of its sender."""
 
     NONE: Final = 0
-    #: The sender has paused its clients for a manual failover, so its `offset` is final.
+    #: The sender has paused its clients for a manual failover, so its `replication_offset` is
+    #: final.
     PAUSED: Final = 1
     #: An operator asked for this election, so vote even if the primary is up.
     FORCEACK: Final = 2
@@ -125,13 +126,14 @@ class MessageFlag:
     #: Clustrio only (see `epoch_reservations`). This PONG doesn't count toward the receiver's
     #: majority.
     NO_ENDORSEMENT: Final = 8
-    #: Clustrio only (see `succession`). The sender sends and accepts `DataTip` extensions.
-    HAS_HISTORY: Final = 16
+    #: Clustrio only (see `succession`). The sender sends and accepts `HistoryTipExtension`
+    #: extensions.
+    SUPPORTS_DATA_HISTORY: Final = 16
     #: Clustrio only (see `planner_transport`). The sender runs a planner and accepts light planner
     #: messages.
     HAS_PLANNER: Final = 32
     #: Clustrio only (see `fast_failure`). The sender asks not to be suspected before the timeout.
-    PREFERS_RESTART: Final = 64
+    WANTS_FULL_NODE_TIMEOUT: Final = 64
     #: Clustrio only (see `fast_failure`). In a heartbeat, the sender has `suspect_on_refusal`
     #: enabled. In a FAIL, the failure was detected before the node timeout expired.
     FAST_FAILURE: Final = 128
@@ -163,7 +165,7 @@ class Header:
     #: The config epoch of the owner of `slots`: the sender, or the primary of a replica.
     config_epoch: int
     #: The sender's replication offset.
-    offset: int
+    replication_offset: int
     #: Client port for the transport that the bus uses: TLS with `tls-cluster yes`, otherwise plain
     #: TCP.
     port: int
@@ -187,7 +189,7 @@ class Header:
     #: Clustrio only. The number of the promise request that this message grants, or 0.
     granted_promise_id: int = 0
     #: With `cluster-join`, a hash of the sender's cluster ID. 0 if it has none.
-    cluster_tag: int = 0
+    cluster_id_hash: int = 0
 
 
 @record
@@ -237,12 +239,12 @@ class ShardId:
 
 
 @frozen
-class DataTip:
+class HistoryTipExtension:
     """Extension (Clustrio only): the newest tip of the sender's data history; see `succession`."""
 
-    tip: Tip
+    tip: BranchTip
     #: Whether the sender was following its primary until the primary failed.
-    was_connected: bool
+    was_following_primary: bool
 
 
 @frozen
@@ -254,7 +256,7 @@ class UnknownExtension:
 
 
 Extension: TypeAlias = (
-    Hostname | HumanNodename | ForgottenNode | ShardId | DataTip | UnknownExtension
+    Hostname | HumanNodename | ForgottenNode | ShardId | HistoryTipExtension | UnknownExtension
 )
 
 
@@ -336,7 +338,7 @@ class PlanMessage:
     """A message between `cluster-join` planners, encoded like a `ShardMessage`."""
 
     header: Header | None
-    text: bytes
+    payload: bytes
 
 
 @frozen
@@ -347,7 +349,7 @@ class ShardMessage:
     """
 
     header: Header
-    text: bytes
+    payload: bytes
 
 
 @frozen

@@ -7,9 +7,10 @@ The format is that of Redis 7.0 to 7.2, with one line per node:
 The last line is `vars currentEpoch N lastVoteEpoch M`.
 
 * Redis 7.0 treats everything after the first comma as the hostname, so it misreads auxiliary
-  fields. Both 7.0 and 7.2 skip unknown variables, however. The default, `AuxFieldStyle.PORTABLE`,
-  therefore writes `vars shard-id:<node id> <value>` lines, which every version can load.
-  `AuxFieldStyle.REDIS_7_2` writes auxiliary fields as 7.2 does. Both styles can be read.
+  fields. Both 7.0 and 7.2 skip unknown variables, however. The default,
+  `AuxFieldStyle.AS_VARIABLES`, therefore writes `vars shard-id:<node id> <value>` lines, which
+  every version can load. `AuxFieldStyle.REDIS_7_2` writes auxiliary fields as 7.2 does. Both styles
+  can be read.
 * Redis will load a truncated file, and lose its last vote. This parser is stricter: a file that is
   inconsistent or has no complete last line is rejected as corrupt.
 * Every string is validated before it's written, so that data from another node can't corrupt a
@@ -32,7 +33,7 @@ from .records import record
 class AuxFieldStyle(enum.Enum):
     """How to write auxiliary fields."""
 
-    PORTABLE = "as variables; 7.0 and 7.2 load it"
+    AS_VARIABLES = "as variables; 7.0 and 7.2 load it"
     REDIS_7_2 = "behind the host name, as 7.2 writes them"
 
 
@@ -136,16 +137,18 @@ _CONFLICTING_FLAGS: Final = (
     NodeFlag.MYSELF | NodeFlag.HANDSHAKE,
 )
 
-_NODE_ID: Final = re.compile(f"[{limits.NODE_ID_ALPHABET.decode()}]{{{limits.NODE_ID_CHARS}}}")
-_IP: Final = re.compile(f"[{re.escape(limits.IP_ALPHABET.decode())}]{{0,45}}")
-_HOSTNAME: Final = re.compile(
+_NODE_ID_PATTERN: Final = re.compile(
+    f"[{limits.NODE_ID_ALPHABET.decode()}]{{{limits.NODE_ID_CHARS}}}"
+)
+_IP_PATTERN: Final = re.compile(f"[{re.escape(limits.IP_ALPHABET.decode())}]{{0,45}}")
+_HOSTNAME_PATTERN: Final = re.compile(
     f"[{re.escape(limits.HOSTNAME_ALPHABET.decode())}]{{0,{limits.MAX_NAME_CHARS}}}"
 )
 _AUX_FIELD_PATTERN: Final = re.compile(
     f"[{re.escape(limits.AUX_FIELD_ALPHABET.decode())}]{{1,{limits.MAX_NAME_CHARS}}}"
 )
 _OPEN_SLOT_PATTERN: Final = re.compile(r"\[([0-9]{1,5})-([<>])-([0-9a-z]{40})\]")
-_SLOT_RANGE: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
+_SLOT_RANGE_PATTERN: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
 #: Variables that only Clustrio uses; Redis skips them.
 _UNCLAIMED_SLOTS_VAR: Final = "not-claimed"
@@ -161,7 +164,7 @@ _PORT_AUX_NAMES: Final = ("tls-port", "tcp-port")
 
 def encode_nodes_conf(
     cluster: StoredCluster,
-    style: AuxFieldStyle = AuxFieldStyle.PORTABLE,
+    style: AuxFieldStyle = AuxFieldStyle.AS_VARIABLES,
     *,
     tls_cluster: bool = False,
 ) -> bytes:
@@ -171,7 +174,7 @@ def encode_nodes_conf(
     """
     nodes = [node for node in cluster.nodes if not node.flags & NodeFlag.HANDSHAKE]
     lines = [_format_node_line(node, cluster, style, tls_cluster=tls_cluster) for node in nodes]
-    if style is AuxFieldStyle.PORTABLE:
+    if style is AuxFieldStyle.AS_VARIABLES:
         lines += [
             f"vars {name}:{node.node_id} {value}"
             for node in nodes
@@ -194,7 +197,7 @@ def encode_nodes_conf(
 
 
 def is_node_id(text: str) -> bool:
-    return _NODE_ID.fullmatch(text) is not None
+    return _NODE_ID_PATTERN.fullmatch(text) is not None
 
 
 def is_valid_aux_value(text: str) -> bool:
@@ -209,18 +212,18 @@ def format_flags(flags: int) -> str:
 def _format_node_line(
     node: StoredNode, cluster: StoredCluster, style: AuxFieldStyle, *, tls_cluster: bool
 ) -> str:
-    address = f"{_require_match(_IP, node.ip)}:{node.port}@{node.cport}"
+    address = f"{_require_match(_IP_PATTERN, node.ip)}:{node.port}@{node.cport}"
     if node.hostname:
-        address += f",{_require_match(_HOSTNAME, node.hostname)}"
+        address += f",{_require_match(_HOSTNAME_PATTERN, node.hostname)}"
     if style is AuxFieldStyle.REDIS_7_2:
         address += "" if node.hostname else ","
         aux_fields = _aux_fields(node, tls_cluster=tls_cluster, with_port=True)
         address += "".join(f",{name}={value}" for name, value in aux_fields)
     fields = [
-        _require_match(_NODE_ID, node.node_id),
+        _require_match(_NODE_ID_PATTERN, node.node_id),
         address,
         format_flags(node.flags),
-        "-" if node.replica_of is None else _require_match(_NODE_ID, node.replica_of),
+        "-" if node.replica_of is None else _require_match(_NODE_ID_PATTERN, node.replica_of),
         str(node.ping_sent_ms),
         str(node.pong_received_ms),
         str(node.config_epoch),
@@ -231,7 +234,7 @@ def _format_node_line(
         open_slots = [(slot, ">", node_id) for slot, node_id in cluster.migrating_to]
         open_slots += [(slot, "<", node_id) for slot, node_id in cluster.importing_from]
         fields += [
-            f"[{slot}-{arrow}-{_require_match(_NODE_ID, node_id)}]"
+            f"[{slot}-{arrow}-{_require_match(_NODE_ID_PATTERN, node_id)}]"
             for slot, arrow, node_id in sorted(open_slots)
         ]
     return " ".join(fields)
@@ -249,7 +252,7 @@ def _aux_fields(
     if node.human_nodename:
         yield _NODENAME_AUX, _require_match(_AUX_FIELD_PATTERN, node.human_nodename)
     if node.shard_id is not None:
-        yield _SHARD_ID_AUX, _require_match(_NODE_ID, node.shard_id)
+        yield _SHARD_ID_AUX, _require_match(_NODE_ID_PATTERN, node.shard_id)
     for name, value in node.unknown_aux_fields:
         yield _require_match(_AUX_FIELD_PATTERN, name), _require_match(_AUX_FIELD_PATTERN, value)
 
@@ -315,11 +318,11 @@ class _NodesConfParser:
     def _check_variable(self, name: str, value: str) -> None:
         """Check a variable now, while its line number is known."""
         if name in ("currentEpoch", "lastVoteEpoch"):
-            self.number(value, limits.MAX_EPOCH)
+            self.parse_number(value, limits.MAX_EPOCH)
         elif name == _UNCLAIMED_SLOTS_VAR:
             self.unclaimed_slots = self._parse_slot_ranges(value.split(","))
         elif (aux := _parse_aux_variable(name)) is not None:
-            self.with_aux(StoredNode(aux[1], "", 0, 0, NodeFlag.NONE), aux[0], value)
+            self.node_with_aux_field(StoredNode(aux[1], "", 0, 0, NodeFlag.NONE), aux[0], value)
 
     def add_node(self, fields: list[str]) -> None:
         if len(fields) < 8:
@@ -330,7 +333,7 @@ class _NodesConfParser:
         endpoint, *hostname_and_aux = address.split(",")
         ip, port, cport = self._parse_address(endpoint)
         hostname = hostname_and_aux[0] if hostname_and_aux else ""
-        if _HOSTNAME.fullmatch(hostname) is None:
+        if _HOSTNAME_PATTERN.fullmatch(hostname) is None:
             raise self.make_error(CorruptionReason.BAD_HOSTNAME)
         node = StoredNode(
             node_id=self._parse_node_id(node_id),
@@ -339,9 +342,9 @@ class _NodesConfParser:
             cport=cport,
             flags=self._parse_flags(flags),
             replica_of=None if primary == "-" else self._parse_node_id(primary),
-            ping_sent_ms=self.number(ping, limits.MAX_TIME_MS),
-            pong_received_ms=self.number(pong, limits.MAX_TIME_MS),
-            config_epoch=self.number(epoch, limits.MAX_EPOCH),
+            ping_sent_ms=self.parse_number(ping, limits.MAX_TIME_MS),
+            pong_received_ms=self.parse_number(pong, limits.MAX_TIME_MS),
+            config_epoch=self.parse_number(epoch, limits.MAX_EPOCH),
             is_connected=link == "connected",
             slots=self._parse_slots(slot_tokens),
             hostname=hostname,
@@ -350,7 +353,7 @@ class _NodesConfParser:
             name, equals, value = aux_field.partition("=")
             if not equals:
                 raise self.make_error(CorruptionReason.BAD_AUX)
-            node = self.with_aux(node, name, value)
+            node = self.node_with_aux_field(node, name, value)
         if node_id in self.nodes:
             raise self.make_error(CorruptionReason.DUPLICATE_NODE)
         if node.flags & NodeFlag.MYSELF and self._has_myself():
@@ -366,14 +369,14 @@ class _NodesConfParser:
             aux = _parse_aux_variable(name)
             # Skip variables for nodes that are no longer members.
             if aux is not None and aux[1] in self.nodes:
-                self.nodes[aux[1]] = self.with_aux(self.nodes[aux[1]], aux[0], value)
+                self.nodes[aux[1]] = self.node_with_aux_field(self.nodes[aux[1]], aux[0], value)
         return StoredCluster(
             tuple(node for node in self.nodes.values() if not node.flags & NodeFlag.HANDSHAKE),
             int(self.variables["currentEpoch"]),
             int(self.variables["lastVoteEpoch"]),
             tuple(sorted(self.migrating_to.items())),
             tuple(sorted(self.importing_from.items())),
-            _bitmap_of(self.unclaimed_slots),
+            _slot_mask_to_bitmap(self.unclaimed_slots),
             tuple(
                 each
                 for each in self.variables.items()
@@ -381,12 +384,12 @@ class _NodesConfParser:
             ),
         )
 
-    def with_aux(self, node: StoredNode, name: str, value: str) -> StoredNode:
+    def node_with_aux_field(self, node: StoredNode, name: str, value: str) -> StoredNode:
         """Return a copy of the node with an auxiliary field added."""
         if name == _SHARD_ID_AUX:
             return evolve(node, shard_id=self._parse_node_id(value))
         if name in _PORT_AUX_NAMES:
-            return evolve(node, pport=self.number(value, limits.MAX_PORT))
+            return evolve(node, pport=self.parse_number(value, limits.MAX_PORT))
         if (
             _AUX_FIELD_PATTERN.fullmatch(name) is None
             or _AUX_FIELD_PATTERN.fullmatch(value) is None
@@ -396,25 +399,25 @@ class _NodesConfParser:
             return evolve(node, human_nodename=value)
         return evolve(node, unknown_aux_fields=(*node.unknown_aux_fields, (name, value)))
 
-    def number(self, text: str, maximum: int) -> int:
+    def parse_number(self, text: str, maximum: int) -> int:
         # int() would also accept signs, spaces, underscores and other Unicode digits.
         if not (text.isascii() and text.isdigit() and len(text) <= 19 and int(text) <= maximum):
             raise self.make_error(CorruptionReason.BAD_NUMBER)
         return int(text)
 
     def _parse_node_id(self, text: str) -> NodeId:
-        if _NODE_ID.fullmatch(text) is None:
+        if _NODE_ID_PATTERN.fullmatch(text) is None:
             raise self.make_error(CorruptionReason.BAD_NODE_ID)
         return text
 
     def _parse_address(self, text: str) -> tuple[str, int, int]:
         ip, colon, ports = text.rpartition(":")
-        if not colon or _IP.fullmatch(ip) is None:
+        if not colon or _IP_PATTERN.fullmatch(ip) is None:
             raise self.make_error(CorruptionReason.BAD_ADDRESS)
         port_text, at, cport_text = ports.partition("@")
-        port = self.number(port_text, limits.MAX_PORT)
+        port = self.parse_number(port_text, limits.MAX_PORT)
         if at:
-            return ip, port, self.number(cport_text, limits.MAX_PORT)
+            return ip, port, self.parse_number(cport_text, limits.MAX_PORT)
         # Before Redis 4, the bus port could not be configured, and was left out.
         return ip, port, min(port + limits.BUS_PORT_OFFSET, limits.MAX_PORT)
 
@@ -440,12 +443,12 @@ class _NodesConfParser:
         if slots & self.owned_slots:
             raise self.make_error(CorruptionReason.DUPLICATE_SLOT)
         self.owned_slots |= slots
-        return _bitmap_of(slots)
+        return _slot_mask_to_bitmap(slots)
 
     def _parse_slot_ranges(self, ranges: list[str]) -> int:
         slots = 0
         for token in ranges:
-            match = _SLOT_RANGE.fullmatch(token)
+            match = _SLOT_RANGE_PATTERN.fullmatch(token)
             if match is None:
                 raise self.make_error(CorruptionReason.BAD_SLOTS)
             first, last = int(match[1]), int(match[2] or match[1])
@@ -465,11 +468,11 @@ class _NodesConfParser:
         return any(node.flags & NodeFlag.MYSELF for node in self.nodes.values())
 
 
-def _bitmap_of(slots: int) -> bytes:
+def _slot_mask_to_bitmap(slots: int) -> bytes:
     return slots.to_bytes(limits.SLOTS_BITMAP_BYTES, "little")
 
 
 def _parse_aux_variable(name: str) -> tuple[str, NodeId] | None:
     """Split a portable-style variable name into (field name, node ID), or return None."""
     aux_name, colon, node_id = name.rpartition(":")
-    return (aux_name, node_id) if colon and _NODE_ID.fullmatch(node_id) else None
+    return (aux_name, node_id) if colon and _NODE_ID_PATTERN.fullmatch(node_id) else None

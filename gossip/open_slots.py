@@ -18,9 +18,9 @@ from .state import Node, bitmap_to_mask
 from .turn import GossipTurn
 
 
-def withhold_migrating_slots(turn: GossipTurn) -> None:
+def stop_claiming_migrating_slots(turn: GossipTurn) -> None:
     """After taking a new epoch, stop claiming slots that their target may already own."""
-    turn.state.withheld_slots.update(turn.state.migrating_to)
+    turn.state.unadvertised_slots.update(turn.state.migrating_to)
 
 
 def resume_claiming_withheld_slots(turn: GossipTurn, sender: Node, header: Header) -> None:
@@ -30,10 +30,10 @@ def resume_claiming_withheld_slots(turn: GossipTurn, sender: Node, header: Heade
         return
     claimed = bitmap_to_mask(header.slots)
     # Any slots that the target does claim have already been reassigned, and their marks removed.
-    for slot in [slot for slot in state.withheld_slots if not claimed >> slot & 1]:
+    for slot in [slot for slot in state.unadvertised_slots if not claimed >> slot & 1]:
         if state.migrating_to.get(slot, sender.node_id) == sender.node_id:
-            state.withheld_slots.discard(slot)
-            turn.must_announce = True
+            state.unadvertised_slots.discard(slot)
+            turn.must_broadcast_pong = True
 
 
 def clear_open_slots(turn: GossipTurn) -> None:
@@ -58,7 +58,7 @@ def record_primary_open_slots(
     state.primary_migrating_to = dict(request.migrating_to)
     state.primary_importing_from = dict(request.importing_from)
     primary = state.primary_of(state.myself)
-    mask = sum(1 << slot for slot in set(request.taken))
+    mask = sum(1 << slot for slot in set(request.slots_being_taken))
     if primary is not None and primary.is_primary and mask & ~primary.slot_mask:
         turn.assign_slots(mask, primary)
     turn.report_open_slots()
@@ -82,12 +82,12 @@ def inherit_open_slots(turn: GossipTurn) -> None:
             state.importing_from[slot] = node_id
     state.primary_migrating_to.clear()
     state.primary_importing_from.clear()
-    withhold_migrating_slots(turn)
+    stop_claiming_migrating_slots(turn)
     turn.report_open_slots()
-    turn.save()
+    turn.schedule_save()
 
 
-def redirect_to_successor(turn: GossipTurn, former: Node, primary: Node) -> None:
+def retarget_migrations_to_successor(turn: GossipTurn, former: Node, primary: Node) -> None:
     """Redirect migrations to or from a replaced primary to its successor."""
     state = turn.state
     if primary is state.myself or not primary.is_primary:

@@ -1,13 +1,13 @@
 """The actions that the core returns. The caller must perform them in this order.
 
-1. Write `save` to disk, and fsync it if `must_sync` is set: **this node's epochs, votes and slots
-   must be on disk before a packet reveals them**. If the write fails, don't continue. The core may
-   defer saving changes caused by a message until the next tick, or until the next packet that
-   would reveal them.
+1. Write `state_to_save` to disk, and fsync it if `must_fsync` is set: **this node's epochs, votes
+   and slots must be on disk before a packet reveals them**. If the write fails, don't continue. The
+   core may defer saving changes caused by a message until the next tick, or until the next packet
+   that would reveal them.
 2. Apply `changes` to the node, in order. This ensures, for example, that clients are paused before
    a packet announces the paused offset.
-3. Send the messages in `send`, dropping any whose link no longer exists.
-4. Open and close `links`. Close a link only after its pending messages have been sent.
+3. Send the messages in `packets_to_send`, dropping any whose link no longer exists.
+4. Open and close `link_actions`. Close a link only after its pending messages have been sent.
 5. Report `events` to logs, metrics and tests. Events are purely informational.
 """
 
@@ -114,7 +114,7 @@ class DeliverShardMessage:
     """Another node has sent a `ShardMessage`."""
 
     sender: NodeId
-    text: bytes
+    payload: bytes
 
 
 @frozen
@@ -129,7 +129,7 @@ class DeliverPlanMessage:
     #: member.
     ip: str
     cport: int
-    text: bytes
+    payload: bytes
 
 
 @frozen
@@ -139,7 +139,7 @@ class NodeIdChanged:
     node_id: NodeId
 
 
-Change: TypeAlias = (
+NodeStateChange: TypeAlias = (
     BecomeReplica
     | BecomePrimary
     | StartHistoryBranch
@@ -170,7 +170,7 @@ class Send:
 
 @frozen
 class Connect:
-    """Connect to a node's bus port, and report `LinkEstablished` or `LinkFailed`."""
+    """Connect to a node's bus port, and report `LinkEstablished` or `ConnectFailed`."""
 
     link_id: inputs.LinkId
     node_id: NodeId
@@ -179,24 +179,24 @@ class Connect:
 
 
 @frozen
-class Close:
+class CloseLink:
     """Close a link, or stop connecting; do not report `LinkClosed`."""
 
     link_id: inputs.LinkId
 
 
-LinkAction: TypeAlias = Connect | Close
+LinkAction: TypeAlias = Connect | CloseLink
 
 
 @record
 class Outputs:
     """The results of one step, to be applied in field order."""
 
-    save: StoredCluster | None = None
-    must_sync: bool = False
-    changes: tuple[Change, ...] = ()
-    send: tuple[Send, ...] = ()
-    links: tuple[LinkAction, ...] = ()
+    state_to_save: StoredCluster | None = None
+    must_fsync: bool = False
+    changes: tuple[NodeStateChange, ...] = ()
+    packets_to_send: tuple[Send, ...] = ()
+    link_actions: tuple[LinkAction, ...] = ()
     events: tuple[Event, ...] = ()
 
 

@@ -18,10 +18,10 @@ from typing import Final
 
 from .epochs import is_epoch_frozen
 from .failover_state import ManualFailover
-from .liveness import GossipSection, ParsedGossipSection, build_section
+from .liveness import GossipSection, ParsedGossipSection, build_gossip_section
 from .messages import Extension, GossipEntry, Header, Meet, MessageFlag, NodeFlag, Ping, Pong
 from .state import ClusterState, Link, Node
-from .succession import data_tip_extension, is_in_own_shard
+from .succession import history_tip_extension, is_in_own_shard
 from .turn import GossipTurn
 
 MIN_GOSSIP_ENTRIES: Final = 3
@@ -29,12 +29,12 @@ MIN_GOSSIP_ENTRIES: Final = 3
 MEMBERS_PER_GOSSIP_ENTRY: Final = 10
 #: In a large cluster, one in this many entries is reserved for the rotation instead of recent
 #: replies.
-ROTATION_ENTRIES_DIVISOR: Final = 20
+ROUND_ROBIN_ENTRIES_DIVISOR: Final = 20
 GOSSIP_SECTION_REUSE_TICKS: Final = 5
 #: After this many handshake timeouts, a MEET is repeated on the same link.
 MEET_RETRY_TIMEOUT_FACTOR: Final = 2
 #: Nodes with these flags are skipped in the rotation. Suspected nodes are appended afterward.
-_FLAGS_SKIPPED_IN_ROTATION: Final = NodeFlag.HANDSHAKE | NodeFlag.NOADDR | NodeFlag.PFAIL
+_FLAGS_SKIPPED_IN_ROUND_ROBIN: Final = NodeFlag.HANDSHAKE | NodeFlag.NOADDR | NodeFlag.PFAIL
 
 
 def gossip_section(turn: GossipTurn, *first_nodes: Node) -> tuple[GossipEntry, ...]:
@@ -60,19 +60,19 @@ def _build_gossip_section(turn: GossipTurn) -> GossipSection:
         max(MIN_GOSSIP_ENTRIES, len(gossip_order) // MEMBERS_PER_GOSSIP_ENTRY), len(gossip_order)
     )
     if state.is_large_cluster:
-        news_count = entry_count - max(1, entry_count // ROTATION_ENTRIES_DIVISOR)
+        news_count = entry_count - max(1, entry_count // ROUND_ROBIN_ENTRIES_DIVISOR)
         for node in _pop_recently_replied(state, news_count):
             parsed.add(turn.gossip_entry(node))
-        state.liveness.add_recent_replies(parsed, news_count - len(parsed.entries))
-    missing = entry_count - len(parsed.entries)
+        state.liveness.add_recent_replies(parsed, news_count - len(parsed.trusted_entries))
+    missing = entry_count - len(parsed.trusted_entries)
     for _ in range(len(gossip_order)):
         if not missing:
             break
         index = index + 1 if index + 1 < len(gossip_order) else 0
         node = gossip_order[index]
         if (
-            node.node_id in parsed.entries
-            or node.flags & _FLAGS_SKIPPED_IN_ROTATION
+            node.node_id in parsed.trusted_entries
+            or node.flags & _FLAGS_SKIPPED_IN_ROUND_ROBIN
             or not _should_gossip_about(node)
         ):
             continue
@@ -82,7 +82,7 @@ def _build_gossip_section(turn: GossipTurn) -> GossipSection:
     for node in state.awaiting_pong:
         if node.is_suspected:
             parsed.add(turn.gossip_entry(node))
-    return build_section(parsed)
+    return build_gossip_section(parsed)
 
 
 def _pop_recently_replied(state: ClusterState, count: int) -> list[Node]:
@@ -93,7 +93,7 @@ def _pop_recently_replied(state: ClusterState, count: int) -> list[Node]:
     return [
         node
         for node in latest
-        if not node.flags & _FLAGS_SKIPPED_IN_ROTATION and _should_gossip_about(node)
+        if not node.flags & _FLAGS_SKIPPED_IN_ROUND_ROBIN and _should_gossip_about(node)
     ]
 
 
@@ -105,25 +105,25 @@ def _should_gossip_about(node: Node) -> bool:
 
 def heartbeat_flags(turn: GossipTurn, receiver: Node | None) -> int:
     """Return the message flags for a heartbeat."""
-    flags = MessageFlag.EXT_DATA | MessageFlag.HAS_HISTORY
-    if turn.config.suspect_on_refusal:
+    flags = MessageFlag.EXT_DATA | MessageFlag.SUPPORTS_DATA_HISTORY
+    if turn.config.suspects_on_refused_connect:
         flags |= MessageFlag.FAST_FAILURE
-        if turn.config.prefers_restart:
-            flags |= MessageFlag.PREFERS_RESTART
+        if turn.config.prefers_restart_to_failover:
+            flags |= MessageFlag.WANTS_FULL_NODE_TIMEOUT
     if turn.config.has_planner:
         flags |= MessageFlag.HAS_PLANNER
-    manual = turn.state.manual
-    if manual and receiver and is_paused_for(manual, receiver) and _is_offset_final(turn):
+    manual = turn.state.manual_failover
+    if manual and receiver and are_clients_paused_for(manual, receiver) and _is_offset_final(turn):
         flags |= MessageFlag.PAUSED
     return flags
 
 
 def _is_offset_final(turn: GossipTurn) -> bool:
     """Return False while a slot handover or a MIGRATE may still add its result to the stream."""
-    return not is_epoch_frozen(turn) and not turn.local.is_migrating_keys()
+    return not is_epoch_frozen(turn) and not turn.local_data.is_migrating_keys()
 
 
-def is_paused_for(manual: ManualFailover, replica: Node) -> bool:
+def are_clients_paused_for(manual: ManualFailover, replica: Node) -> bool:
     """Return whether our clients are paused for this replica's manual failover."""
     return replica.node_id == manual.replica_id and _is_identity_confirmed(replica)
 
@@ -133,7 +133,9 @@ def _is_identity_confirmed(node: Node) -> bool:
 
     Another node may have taken over its address.
     """
-    return not node.is_linked or (node.link is not None and node.link.data_received_at is not None)
+    return not node.is_linked or (
+        node.outbound_link is not None and node.outbound_link.data_received_at is not None
+    )
 
 
 def send_ping(turn: GossipTurn, node: Node) -> None:
@@ -142,7 +144,7 @@ def send_ping(turn: GossipTurn, node: Node) -> None:
     A member is only sent a MEET once its identity is confirmed, because a node from another cluster
     may have taken over its address.
     """
-    link = node.link
+    link = node.outbound_link
     if link is None or not link.is_up:
         return
     needs_meet = node.flags & NodeFlag.MEET and (node.in_handshake or _is_identity_confirmed(node))
@@ -196,8 +198,8 @@ def broadcast_pong(turn: GossipTurn) -> None:
     gossip = gossip_section(turn)
     header = turn.header(heartbeat_flags(turn, None) | MessageFlag.NO_ENDORSEMENT)
     plain = Pong(header, gossip)
-    extended = Pong(header, gossip, turn.extensions())
-    for node in turn.state.members():
+    extended = Pong(header, gossip, turn.heartbeat_extensions())
+    for node in turn.state.other_members():
         if not node.flags & NodeFlag.EXTENSIONS_SUPPORTED:
             turn.send_to(node, plain)
         elif is_in_own_shard(turn.state, node):
@@ -207,8 +209,8 @@ def broadcast_pong(turn: GossipTurn) -> None:
 
 
 def _extensions_for(turn: GossipTurn, receiver: Node | None) -> tuple[Extension, ...]:
-    tip = None if receiver is None else data_tip_extension(turn, receiver)
-    return turn.extensions() if tip is None else (*turn.extensions(), tip)
+    tip = None if receiver is None else history_tip_extension(turn, receiver)
+    return turn.heartbeat_extensions() if tip is None else (*turn.heartbeat_extensions(), tip)
 
 
 def _build_heartbeat(
@@ -218,7 +220,7 @@ def _build_heartbeat(
     *first_nodes: Node,
 ) -> Ping | Pong | Meet:
     extended = node.flags & NodeFlag.EXTENSIONS_SUPPORTED
-    promise_request_id = turn.state.promise_request.number if kind is Ping else 0
+    promise_request_id = turn.state.promise_request.pending_id if kind is Ping else 0
     flags = MessageFlag.NO_ENDORSEMENT if kind is Pong else MessageFlag.NONE
     return kind(
         turn.header(heartbeat_flags(turn, node) | flags, promise_request_id=promise_request_id),

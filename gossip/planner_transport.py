@@ -13,8 +13,8 @@ from . import commands, reasons
 from .claims import on_claim
 from .epochs import raise_current_epoch
 from .handshake import parse_ip_address
-from .links import probe_sender_id
-from .members import add_without_address, is_banned
+from .links import toggle_probe_sender_id
+from .members import add_primary_without_address, is_banned
 from .messages import PlanMessage
 from .nodes_conf import is_node_id, is_valid_aux_value
 from .outputs import Connect, DeliverPlanMessage
@@ -26,22 +26,24 @@ from .turn import GossipTurn
 def open_probe_link(turn: GossipTurn, request: commands.ProbeAddress) -> commands.CommandResult:
     """Open a probe link, which is closed on reply or by a later probe once it times out."""
     state, oldest = turn.state, turn.now - request.timeout_ms
-    for old in [link for link in state.links.values() if link.probe and link.created_at <= oldest]:
+    for old in [
+        link for link in state.links.values() if link.probe_request and link.created_at <= oldest
+    ]:
         turn.close_link(old, reasons.LinkCloseReason.SILENT)
-    link = Link(state.next_link_id, turn.now, is_inbound=False, probe=request)
+    link = Link(state.next_link_id, turn.now, is_inbound=False, probe_request=request)
     state.next_link_id += 1
     state.links[link.link_id] = link
-    turn.links.append(Connect(link.link_id, "", request.ip, request.cport))
+    turn.link_actions.append(Connect(link.link_id, "", request.ip, request.cport))
     return commands.Done()
 
 
 def send_plan_message(
     turn: GossipTurn, request: commands.SendPlanMessage
 ) -> commands.CommandResult:
-    full, light = PlanMessage(turn.header(), request.text), PlanMessage(None, request.text)
+    full, light = PlanMessage(turn.header(), request.payload), PlanMessage(None, request.payload)
     for link_id in request.link_ids:
         if (link := turn.state.links.get(link_id)) is not None:
-            turn.send_on(link, light if link.has_planner else full)
+            turn.send_on(link, light if link.peer_has_planner else full)
     return commands.Done()
 
 
@@ -49,22 +51,23 @@ def on_message(turn: GossipTurn, link: Link, message: PlanMessage) -> None:
     """Deliver a planner message, with the sender identity that its link establishes."""
     header, node = message.header, link.node
     if header is None:
-        # `has_planner` is only set by a heartbeat from the member that was expected on this link.
-        if link.is_inbound or node is None or not link.has_planner:
+        # `peer_has_planner` is only set by a heartbeat from the member that was expected on this
+        # link.
+        if link.is_inbound or node is None or not link.peer_has_planner:
             return
         ip, cport, sender = "", 0, node.node_id
-    elif link.probe is not None:
-        ip, cport, sender = link.probe.ip, link.probe.cport, header.sender
+    elif link.probe_request is not None:
+        ip, cport, sender = link.probe_request.ip, link.probe_request.cport, header.sender
         turn.close_link(link, reasons.LinkCloseReason.REMOVED)
     elif link.is_inbound:
         ip, cport = parse_ip_address(header.ip) or link.peer_ip, header.cport
-        sender = probe_sender_id(header.sender)
+        sender = toggle_probe_sender_id(header.sender)
     elif node is not None and node.node_id == header.sender:
         ip, cport, sender = "", 0, node.node_id
     else:
         return
     turn.request_change(
-        DeliverPlanMessage(sender, link.link_id, link.is_inbound, ip, cport, message.text)
+        DeliverPlanMessage(sender, link.link_id, link.is_inbound, ip, cport, message.payload)
     )
 
 
@@ -81,18 +84,18 @@ def record_unresponsive_node(
     is_valid = is_valid and (not request.name or is_valid_aux_value(request.name))
     if not is_valid or request.config_epoch > state.epoch_limit or is_banned(turn, node_id):
         return commands.Refused(f"Cannot accept node {node_id}")
-    node = state.nodes.get(node_id) or add_without_address(turn, node_id)
+    node = state.nodes.get(node_id) or add_primary_without_address(turn, node_id)
     if node is None or node is state.myself or node.is_linked or node.in_handshake:
         return commands.Refused(f"Node {node_id} is not considered unreachable by this node")
     if request.name and not node.human_nodename and not node.slot_mask:
         record_role(turn, node, None if primary_id == node_id else primary_id)
     if request.name and not node.human_nodename:
         node.human_nodename = request.name
-        turn.save()
+        turn.schedule_save()
     if request.slots and request.config_epoch > node.config_epoch:
         record_role(turn, node, None)
         node.config_epoch = request.config_epoch
         raise_current_epoch(turn, request.config_epoch)
-        turn.save(sync=True)
+        turn.schedule_save(sync=True)
         on_claim(turn, node, request.config_epoch, mask_to_bitmap(request.slots))
     return commands.Done()

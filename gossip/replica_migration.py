@@ -62,7 +62,7 @@ def _working_replicas(turn: GossipTurn) -> dict[NodeId, list[NodeId]]:
 def _find_orphaned_primary(turn: GossipTurn, working: dict[NodeId, list[NodeId]]) -> Node | None:
     """Update every owner's `orphaned_at`, and return one orphaned for long enough, if any."""
     found: Node | None = None
-    for node in turn.state.owners.values():
+    for node in turn.state.slot_owners.values():
         is_orphan = (
             not node.is_failed
             and bool(node.flags & NodeFlag.MIGRATE_TO)
@@ -74,6 +74,6 @@ def _find_orphaned_primary(turn: GossipTurn, working: dict[NodeId, list[NodeId]]
             node.orphaned_at = turn.now
         elif turn.now - node.orphaned_at > ORPHAN_DELAY_MS and found is None:
             found = node
-    owners = turn.state.owners.values()
+    owners = turn.state.slot_owners.values()
     turn.state.may_have_orphaned_primaries = any(owner.orphaned_at is not None for owner in owners)
     return found

@@ -25,7 +25,7 @@ def become_primary(turn: GossipTurn, reason: reasons.RoleChangeReason) -> None:
     turn.state.election = None
     turn.request_change(outputs.BecomePrimary())
     turn.emit(events.BecamePrimary(reason, former))
-    turn.changed(sync=True)
+    turn.schedule_save_and_health_check(sync=True)
 
 
 def become_replica(turn: GossipTurn, primary: Node, reason: reasons.RoleChangeReason) -> None:
@@ -39,8 +39,8 @@ def become_replica(turn: GossipTurn, primary: Node, reason: reasons.RoleChangeRe
     set_shard_id(turn, myself, primary.shard_id)
     turn.replicate_from(primary)
     turn.emit(events.BecameReplica(primary.node_id, reason))
-    turn.changed(sync=True)
-    turn.must_announce = True
+    turn.schedule_save_and_health_check(sync=True)
+    turn.must_broadcast_pong = True
 
 
 def resolve_chained_replication(turn: GossipTurn) -> None:
@@ -87,15 +87,15 @@ def record_role(turn: GossipTurn, node: Node, replica_of: NodeId | None) -> bool
         turn.assign_slots(node.slot_mask, None)
     set_replica_of(turn, node, replica_of)
     # The old offset refers to a different primary's replication history.
-    node.offset, node.data_report = 0, None
+    node.replication_offset, node.data_report = 0, None
     primary = turn.state.primary_of(node)
     if primary is not None:
         set_shard_id(turn, node, primary.shard_id)
-        open_slots.redirect_to_successor(turn, node, primary)
+        open_slots.retarget_migrations_to_successor(turn, node, primary)
     turn.emit(events.RoleLearned(node.node_id, replica_of))
     # Sync, so that even after a power failure a primary has the list of replicas that may have more
     # data than it does.
-    turn.changed(sync=replica_of == turn.state.myself.node_id)
+    turn.schedule_save_and_health_check(sync=replica_of == turn.state.myself.node_id)
     return True
 
 
@@ -106,7 +106,7 @@ def set_shard_id(turn: GossipTurn, node: Node, shard_id: NodeId) -> None:
     myself = turn.state.myself
     if node.shard_id != shard_id:
         node.shard_id = shard_id
-        turn.save()
+        turn.schedule_save()
     if myself.replica_of == node.node_id and myself.shard_id != shard_id:
         myself.shard_id = shard_id
-        turn.save(sync=True)
+        turn.schedule_save(sync=True)

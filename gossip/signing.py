@@ -34,7 +34,7 @@ NONCE_BYTES: Final = 16
 _LENGTH_BYTES: Final = 4
 _MAC_BYTES: Final = 16
 #: The length of an empty record.
-PROOF_BYTES: Final = _LENGTH_BYTES + _MAC_BYTES
+INITIAL_PROOF_BYTES: Final = _LENGTH_BYTES + _MAC_BYTES
 #: Longer frames are split into several records, which limits how much unverified data is buffered.
 MAX_RECORD_CONTENT_BYTES: Final = 64 * 1024
 
@@ -62,22 +62,24 @@ class Signer:
         """Both ends must have the same `context`. It is empty on the bus, and only there."""
         nonces = own_nonce + peer_nonce if is_outbound else peer_nonce + own_nonce
         own_role, peer_role = (b">", b"<") if is_outbound else (b"<", b">")
-        self._own_label = MAGIC + own_role + nonces + context
-        self._peer_label = MAGIC + peer_role + nonces + context
+        self._own_key_derivation_label = MAGIC + own_role + nonces + context
+        self._peer_key_derivation_label = MAGIC + peer_role + nonces + context
         self._own_key = b""
         self._peer_keys: list[bytes] = []
         self._sent_count = 0
         self._received_count = 0
         self._buffer = bytearray()
 
-    def use(self, secrets: Sequence[str]) -> None:
+    def set_secrets(self, secrets: Sequence[str]) -> None:
         """Set the secrets, at least one of which must be non-empty.
 
         Call this before the first record, and again whenever the secrets change.
         """
         keys = [secret.encode() for secret in secrets if secret]
-        self._own_key = hmac.digest(keys[0], self._own_label, "sha256")
-        self._peer_keys = [hmac.digest(key, self._peer_label, "sha256") for key in keys]
+        self._own_key = hmac.digest(keys[0], self._own_key_derivation_label, "sha256")
+        self._peer_keys = [
+            hmac.digest(key, self._peer_key_derivation_label, "sha256") for key in keys
+        ]
 
     def sign(self, data: bytes) -> bytes:
         """Return `data` as signed records. Empty data produces the initial proof."""
@@ -90,11 +92,13 @@ class Signer:
         return b"".join(parts)
 
     def verify_proof(self, proof: bytes) -> None:
-        """Verify the peer's first `PROOF_BYTES`, raising SignatureError if they're invalid."""
+        """Verify the peer's first `INITIAL_PROOF_BYTES`, raising SignatureError if they're
+        invalid.
+        """
         if not self._verify_next_record(proof[:_LENGTH_BYTES], proof[_LENGTH_BYTES:]):
             raise SignatureError("it has a different cluster-secret")
 
-    def check(self, data: bytes) -> bytes:
+    def verify_and_unwrap(self, data: bytes) -> bytes:
         """Buffer `data` and return the content of all complete records.
 
         Raise SignatureError if a record fails verification.

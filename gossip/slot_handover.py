@@ -27,7 +27,7 @@ from collections.abc import Iterable
 from . import commands, epoch_reservations, epochs, outputs, reasons
 from .claims import on_claim
 from .limits import SLOTS_BITMAP_BYTES
-from .members import add_without_address, is_banned
+from .members import add_primary_without_address, is_banned
 from .messages import NodeId
 from .nodes_conf import is_node_id
 from .packets import broadcast_pong
@@ -98,7 +98,7 @@ def take_slots(turn: GossipTurn, request: commands.TakeSlots) -> commands.Comman
     turn.assign_slots(mask, myself)
     epochs.take_config_epoch(turn, grant)
     turn.report_open_slots()
-    turn.changed(sync=True)
+    turn.schedule_save_and_health_check(sync=True)
     broadcast_pong(turn)
     return commands.Done(request.epoch)
 
@@ -111,11 +111,13 @@ def give_slots(turn: GossipTurn, request: commands.GiveSlots) -> commands.Comman
     if node is None or not mask:
         # The target's claim has already arrived via the bus.
         return commands.Done()
-    dirty = _mask_from_slots(slot for slot in slots_in(mask) if turn.local.keys_in_slot(slot))
-    _record_epoch(turn, node, request.epoch)
+    dirty = _mask_from_slots(
+        slot for slot in slots_in(mask) if turn.local_data.count_keys_in_slot(slot)
+    )
+    _record_new_owner_epoch(turn, node, request.epoch)
     turn.assign_slots(mask, node)
     # After a power failure, this node must not claim slots whose keys it has deleted.
-    turn.save(sync=True)
+    turn.schedule_save(sync=True)
     if not myself.slot_mask and turn.config.migrates_replicas:
         become_replica(turn, node, reasons.RoleChangeReason.LOST_LAST_SLOT)
         return commands.Done()
@@ -131,15 +133,15 @@ def record_given_slots(
     """On a replica, treat its primary's report about given slots as a claim by their new owner."""
     state = turn.state
     primary = state.primary_of(state.myself)
-    mask = 0 if primary is None else request.mask & primary.slot_mask
+    mask = 0 if primary is None else request.slot_mask & primary.slot_mask
     if primary is not None and request.epoch <= primary.config_epoch:
         # The report may be so old that the slots have since come back.
         mask &= state.unclaimed_slots
     is_valid = mask and request.epoch <= state.epoch_limit
-    owner = _get_or_add_new_owner(turn, request.owner_id) if is_valid else None
+    owner = _get_or_add_new_owner(turn, request.new_owner_id) if is_valid else None
     if owner is not None:
         record_role(turn, owner, None)
-        _record_epoch(turn, owner, request.epoch)
+        _record_new_owner_epoch(turn, owner, request.epoch)
         on_claim(
             turn,
             owner,
@@ -147,7 +149,7 @@ def record_given_slots(
             mask_to_bitmap(owner.slot_mask & ~state.unclaimed_slots | mask),
         )
     if state.save_is_due or turn.must_save:
-        turn.save(sync=True)
+        turn.schedule_save(sync=True)
     return commands.Done()
 
 
@@ -155,14 +157,14 @@ def _get_or_add_new_owner(turn: GossipTurn, node_id: NodeId) -> Node | None:
     """Return another node, and add it if it has joined so recently that it's still unknown here."""
     if node_id == turn.state.myself.node_id or not is_node_id(node_id) or is_banned(turn, node_id):
         return None
-    return turn.state.nodes.get(node_id) or add_without_address(turn, node_id)
+    return turn.state.nodes.get(node_id) or add_primary_without_address(turn, node_id)
 
 
-def _record_epoch(turn: GossipTurn, owner: Node, epoch: int) -> None:
+def _record_new_owner_epoch(turn: GossipTurn, owner: Node, epoch: int) -> None:
     """Record the new owner's epoch, so that older heartbeats and vote requests count as stale."""
     owner.config_epoch = max(owner.config_epoch, epoch)
     owner.seen_current_epoch = max(owner.seen_current_epoch, epoch)
-    owner.took_slots_at = turn.now
+    owner.took_our_slots_at = turn.now
     epochs.raise_current_epoch(turn, epoch)
 
 

@@ -8,7 +8,8 @@
 * `replica_of` is an ID rather than a `Node`, because the primary may not be known yet.
 * In a large cluster, ticks don't scan all nodes. Nodes without a link and nodes with a pending ping
   are tracked separately, in `unlinked_nodes` and `awaiting_pong`. To keep those up to date, always
-  use `enter` and `remove_node` for nodes, and `attach` and `detach` for links.
+  use `add_node` and `remove_node` for nodes, and `mark_outbound_link_up` and `detach_link` for
+  links.
 """
 
 from collections.abc import Iterator
@@ -39,7 +40,7 @@ from .reasons import NoElectionReason
 
 ALL_SLOTS: Final = (1 << SLOT_COUNT) - 1
 FAILING_FLAGS: Final = NodeFlag.PFAIL | NodeFlag.FAIL
-_BYTE_SCAN_THRESHOLD: Final = 64
+_BYTEWISE_SCAN_SLOTS_MIN: Final = 64
 #: Cache size for bitmap conversions. The same bitmaps arrive with every packet.
 _BITMAP_CACHE_SIZE: Final = 1_024
 
@@ -58,7 +59,7 @@ def mask_to_bitmap(mask: int) -> bytes:
 
 def slots_in(mask: int) -> Iterator[int]:
     """Yield the slots in a mask in ascending order."""
-    if mask.bit_count() > _BYTE_SCAN_THRESHOLD:
+    if mask.bit_count() > _BYTEWISE_SCAN_SLOTS_MIN:
         # Every operation on a 2 kB integer touches all its bytes, so scanning the bytes once is
         # faster.
         for index, byte in enumerate(mask.to_bytes(-(-mask.bit_length() // 8), "little")):
@@ -90,8 +91,8 @@ class Link:
     node: "Node | None" = None
     meet_sent_at: int | None = None  # When this node last sent a MEET.
     #: The probe request, if this is a probe link; see `planner_transport`.
-    probe: ProbeAddress | None = None
-    has_planner: bool = False  # Whether the last heartbeat on this link had HAS_PLANNER.
+    probe_request: ProbeAddress | None = None
+    peer_has_planner: bool = False  # Whether the last heartbeat on this link had HAS_PLANNER.
 
 
 @define(eq=False)
@@ -116,7 +117,7 @@ class NodeHeartbeatFields:
     #: When the node last replied to us or, in a small cluster, to any node that gossiped about it.
     pong_received_at: int | None = None
     #: The outbound link, which is used for pings.
-    link: Link | None = None
+    outbound_link: Link | None = None
 
 
 @define(eq=False)
@@ -144,38 +145,38 @@ class Node(NodeHeartbeatFields):
     #: Whether the PFAIL or FAIL is due to refused connections rather than a timeout; see
     #: `fast_failure`.
     is_fast_failure: bool = False
-    is_refusing: bool = False
+    is_refusing_connections: bool = False
     #: The values of these two settings in the node's last heartbeat.
-    suspects_on_refusal: bool = False
-    prefers_restart: bool = False
-    offset: int = 0
+    suspects_on_refused_connect: bool = False
+    prefers_restart_to_failover: bool = False
+    replication_offset: int = 0
     #: What a node of our shard last reported about its data, in its current role.
     data_report: DataReport | None = None
     supports_data_history: bool = False
     #: Whether the node restarted with less data than a replica and has asked to be replaced.
     requests_replacement: bool = False
     #: When we last voted for one of the node's replicas.
-    voted_at: int | None = None
-    voted_for: NodeId | None = None
+    voted_for_replica_at: int | None = None
+    voted_for_replica_id: NodeId | None = None
     #: The last epoch in which we may have voted for a new owner of the node's slots.
-    voted_epoch: int = 0
+    voted_to_replace_epoch: int = 0
     voted_to_replace_at: int | None = None  # When we last may have done so.
     #: The node's current epoch when it last endorsed us; see `epoch_reservations`.
-    endorsed_in_epoch: int = 0
-    took_slots_at: int | None = None  # When our shard last gave it slots; see `slot_handover`.
+    endorsed_us_in_epoch: int = 0
+    took_our_slots_at: int | None = None  # When our shard last gave it slots; see `slot_handover`.
     #: When we last promised not to vote for a new owner of the node's slots.
-    promised_at: int | None = None
+    no_failover_promised_at: int | None = None
     #: The number of our last question that the node answered with a promise.
     granted_promise_id: int = 0
     orphaned_at: int | None = None
-    inbound: Link | None = None
+    inbound_link: Link | None = None
     #: When to reconnect after a failed attempt.
     reconnect_at: int | None = None
     connect_failures: int = 0
     #: The number of consecutive links that were too slow; see `links.backed_off_timeout_ms`.
     slow_link_count: int = 0
     #: The node's most recent nodes.conf record; see `storage`.
-    stored: StoredNode | None = field(default=None, repr=False)
+    cached_stored_node: StoredNode | None = field(default=None, repr=False)
     #: If the node initiated the handshake, its ID. A different node may reply at the same address.
     expected_id: NodeId | None = None
 
@@ -231,7 +232,7 @@ class Node(NodeHeartbeatFields):
     @property
     def is_linked(self) -> bool:
         """Whether the outbound link is up."""
-        return self.link is not None and self.link.is_up
+        return self.outbound_link is not None and self.outbound_link.is_up
 
 
 @define(eq=False)
@@ -250,11 +251,11 @@ class ClusterState:
     #: The nodes with a pending ping.
     awaiting_pong: dict[Node, None] = Factory(dict)
     #: For each reported node, the time of each reporter's latest failure report.
-    reports: dict[Node, dict[NodeId, int]] = Factory(dict)
+    failure_reports: dict[Node, dict[NodeId, int]] = Factory(dict)
     #: In a large cluster, the number of nodes checked for overdue pings so far in this round.
     ping_check_cursor: int = 0
     #: The nodes that own slots; all of them are primaries.
-    owners: dict[NodeId, Node] = Factory(dict)
+    slot_owners: dict[NodeId, Node] = Factory(dict)
     replicas_vote: bool = False
     #: The voters at the last tick, and whether they included nodes without slots.
     last_voters: tuple[tuple[NodeId, ...], bool] = ((), False)
@@ -262,7 +263,7 @@ class ClusterState:
     former_voters: dict[tuple[NodeId, ...], int] = Factory(dict)
     #: Identifies a `cluster-join` cluster, and is 0 otherwise. See
     #: `handshake.is_from_other_cluster`.
-    cluster_tag: int = 0
+    cluster_id_hash: int = 0
     assigned_slots: int = field(default=0, repr=False)
     #: Slots whose owner has stopped claiming them, and that no other node has claimed yet.
     unclaimed_slots: int = field(default=0, repr=False)
@@ -277,7 +278,7 @@ class ClusterState:
     migrating_to: dict[int, NodeId] = Factory(dict)
     importing_from: dict[int, NodeId] = Factory(dict)
     #: Slots that this node owns, but does not claim at the moment; see `open_slots`.
-    withheld_slots: set[int] = Factory(set)
+    unadvertised_slots: set[int] = Factory(set)
     #: The nodes that are said to have won our slots, and when we first asked each to confirm that.
     #: See `claims.must_confirm_claim`.
     unconfirmed_claims: dict[NodeId, int] = Factory(dict)
@@ -289,7 +290,7 @@ class ClusterState:
     #: The members of this node's durable shard. They aren't removed when another node forgets them.
     shard_member_ids: tuple[NodeId, ...] = ()
     #: The nodes that have forgotten this one, and the time until which each of them ignores it.
-    own_bans: dict[NodeId, int] = Factory(dict)
+    bans_against_myself: dict[NodeId, int] = Factory(dict)
     banned_until: dict[NodeId, int] = Factory(dict)
     links: dict[LinkId, Link] = Factory(dict)
     next_link_id: LinkId = 1
@@ -298,8 +299,8 @@ class ClusterState:
     has_slot_coverage: bool = False
     replacement_requested_at: int = 0
     promise_request: PromiseRequest = Factory(PromiseRequest)
-    reservation: EpochReservation = Factory(EpochReservation)
-    collision: Collision | None = None
+    epoch_reservation: EpochReservation = Factory(EpochReservation)
+    epoch_collision: Collision | None = None
     #: When this node became a voter, as observed on a tick.
     voter_since: int | None = None
     #: Vote requests that were denied only because of a promise, with their arrival times; see
@@ -310,15 +311,15 @@ class ClusterState:
     election: Election | None = None
     #: The earliest time for the next automatic election after a failed one.
     election_retry_at: int | None = None
-    manual: ManualFailover | None = None
-    fence: FencingState = Factory(FencingState)
+    manual_failover: ManualFailover | None = None
+    fencing: FencingState = Factory(FencingState)
     #: The last reported reason for not starting a failover, so that it is not repeated.
     no_election_reason: NoElectionReason | None = None
     ticks: int = 0
     #: Whether a change has to be saved at the next tick.
     save_is_due: bool = False
     #: Whether that change must be synced to disk before the next packet is sent.
-    sync_is_due: bool = False
+    fsync_is_due: bool = False
     #: In a large cluster, when each node last replied to some node.
     liveness: Liveness = Factory(Liveness)
     #: Nodes that replied recently and that we haven't gossiped about yet.
@@ -352,7 +353,7 @@ class ClusterState:
         """Iterate over all other nodes, including those in handshake."""
         return (node for node in self.nodes.values() if node is not self.myself)
 
-    def members(self) -> Iterator[Node]:
+    def other_members(self) -> Iterator[Node]:
         """Iterate over all other nodes, excluding those in handshake."""
         return (node for node in self.other_nodes() if not node.in_handshake)
 
@@ -374,7 +375,7 @@ class ClusterState:
         found = [node for node in self.nodes.values() if node.replica_of == primary.node_id]
         return sorted(found, key=lambda node: node.node_id)
 
-    def enter(self, node: Node, rng: RandomGenerator) -> None:
+    def add_node(self, node: Node, rng: RandomGenerator) -> None:
         """Add a node."""
         self.nodes[node.node_id] = node
         self.gossip_order.insert(rng.randrange(len(self.gossip_order) + 1), node)
@@ -382,7 +383,7 @@ class ClusterState:
         if node.ping_sent_at is not None:
             self.awaiting_pong[node] = None
 
-    def rename(self, node: Node, node_id: NodeId) -> None:
+    def change_node_id(self, node: Node, node_id: NodeId) -> None:
         """Change a node's ID, for example at the end of its handshake."""
         del self.nodes[node.node_id]
         node.node_id = node_id
@@ -394,9 +395,9 @@ class ClusterState:
         self.gossip_order.remove(node)
         self.unlinked_nodes.pop(node, None)
         self.awaiting_pong.pop(node, None)
-        self.reports.pop(node, None)
+        self.failure_reports.pop(node, None)
         self.recently_replied.pop(node, None)
-        self.liveness.distrust(node.node_id)
+        self.liveness.unmark_healthy(node.node_id)
         self.cached_gossip_section = None
 
     def start_awaiting_pong(self, node: Node, now: int) -> None:
@@ -411,56 +412,56 @@ class ClusterState:
         node.ping_sent_at = None
         self.awaiting_pong.pop(node, None)
 
-    def set_flag(self, node: Node, flag: int, *, instead_of: int = NodeFlag.NONE) -> None:
+    def set_unhealthy_flag(self, node: Node, flag: int, *, instead_of: int = NodeFlag.NONE) -> None:
         """Flag a node as failing or without an address."""
         node.flags = node.flags & ~instead_of | flag
-        self.liveness.distrust(node.node_id)
+        self.liveness.unmark_healthy(node.node_id)
 
     # ---- links ----
 
-    def attach(self, link: Link) -> None:
+    def mark_outbound_link_up(self, link: Link) -> None:
         """Record that an outbound link is up."""
         node = link.node
         if node is not None and not node.in_handshake:
             self.unlinked_nodes.pop(node, None)
 
-    def detach(self, link: Link) -> None:
+    def detach_link(self, link: Link) -> None:
         """Dissociate a link from its node."""
         node, link.node = link.node, None
-        if node is not None and node.link is link:
-            node.link = None
+        if node is not None and node.outbound_link is link:
+            node.outbound_link = None
             self.unlinked_nodes[node] = None
-        if node is not None and node.inbound is link:
-            node.inbound = None
+        if node is not None and node.inbound_link is link:
+            node.inbound_link = None
 
     # ---- slots ----
 
     def owner_of(self, slot: int) -> Node | None:
         """Return the owner of a slot, or None if it's unassigned."""
         bit = 1 << slot
-        return next((node for node in self.owners.values() if node.slot_mask & bit), None)
+        return next((node for node in self.slot_owners.values() if node.slot_mask & bit), None)
 
     def assign_slots(self, mask: int, owner: Node | None) -> dict[NodeId, int]:
         """Assign slots to `owner`, or unassign them. Return the mask each former owner lost."""
         lost: dict[NodeId, int] = {}
         # Skip the scan if none of the slots is assigned, since it's slow in a large cluster.
-        for node in list(self.owners.values()) if self.assigned_slots & mask else ():
+        for node in list(self.slot_owners.values()) if self.assigned_slots & mask else ():
             taken = node.slot_mask & mask
             if taken and node is not owner:
                 lost[node.node_id] = taken
-                self._set_mask(node, node.slot_mask & ~taken)
+                self._set_slot_mask(node, node.slot_mask & ~taken)
         if owner is None:
             self.assigned_slots &= ~mask
         else:
             self.assigned_slots |= mask
-            self._set_mask(owner, owner.slot_mask | mask if owner.slot_mask else mask)
+            self._set_slot_mask(owner, owner.slot_mask | mask if owner.slot_mask else mask)
         self.unclaimed_slots &= ~mask
         if owner is not self.myself:
             for slot in [slot for slot in self.migrating_to if mask >> slot & 1]:
                 del self.migrating_to[slot]
         return lost
 
-    def _set_mask(self, node: Node, mask: int) -> None:
+    def _set_slot_mask(self, node: Node, mask: int) -> None:
         # Replicas usually join last, so start the search there.
         others = reversed(self.nodes.values())
         if mask and not node.slot_mask and any(other.replica_of for other in others):
@@ -470,16 +471,18 @@ class ClusterState:
         node.slot_mask = mask
         node.slots = mask_to_bitmap(mask)
         if mask:
-            self.owners[node.node_id] = node
+            self.slot_owners[node.node_id] = node
         else:
-            self.owners.pop(node.node_id, None)
+            self.slot_owners.pop(node.node_id, None)
 
     # ---- votes ----
 
     @property
     def voters(self) -> dict[NodeId, Node]:
         """The nodes that may vote; see `electorate`."""
-        return select_voters(self.owners, self.nodes) if self.replicas_vote else self.owners
+        return (
+            select_voters(self.slot_owners, self.nodes) if self.replicas_vote else self.slot_owners
+        )
 
     def is_voter(self, node: Node) -> bool:
         """Return whether a node may vote."""
@@ -497,10 +500,10 @@ class ClusterState:
 
     # ---- time ----
 
-    def wall_ms(self, at: int | None) -> int:
+    def to_unix_ms(self, at: int | None) -> int:
         """Convert a monotonic time to Unix milliseconds, or None to 0."""
         return 0 if at is None else max(0, at + self.wall_offset_ms)
 
-    def count(self, counts: dict[int, int], message_type: int) -> None:
+    def count_message(self, counts: dict[int, int], message_type: int) -> None:
         """Count a message for CLUSTER INFO."""
         counts[message_type] = counts.get(message_type, 0) + 1

@@ -70,7 +70,7 @@ def to_stored_cluster(state: ClusterState) -> StoredCluster:
 
 
 def _to_stored_node(state: ClusterState, node: Node) -> StoredNode:
-    cached, primary = node.stored, state.primary_of(node)
+    cached, primary = node.cached_stored_node, state.primary_of(node)
     flags = node.flags & (
         _PERSISTED_FLAGS & ~FAILING_FLAGS if node.is_fast_failure else _PERSISTED_FLAGS
     )
@@ -94,15 +94,15 @@ def _to_stored_node(state: ClusterState, node: Node) -> StoredNode:
         and (node.hostname, node.human_nodename) == (cached.hostname, cached.human_nodename)
     ):
         return cached
-    node.stored = cached = StoredNode(
+    node.cached_stored_node = cached = StoredNode(
         node_id=node.node_id,
         ip=node.ip,
         port=node.port,
         cport=node.cport,
         flags=flags,
         replica_of=node.replica_of,
-        ping_sent_ms=state.wall_ms(node.ping_sent_at),
-        pong_received_ms=state.wall_ms(node.pong_received_at),
+        ping_sent_ms=state.to_unix_ms(node.ping_sent_at),
+        pong_received_ms=state.to_unix_ms(node.pong_received_at),
         config_epoch=epoch,
         is_connected=is_connected,
         slots=slots,
@@ -124,7 +124,7 @@ def load_state(
     state = ClusterState(next(n for n in nodes if n.flags & NodeFlag.MYSELF), wall_offset_ms)
     for node in nodes:
         if node is not state.myself:
-            state.enter(node, rng)
+            state.add_node(node, rng)
     state.current_epoch = max([stored.current_epoch, *(n.config_epoch for n in nodes)])
     state.last_vote_epoch = min(stored.last_vote_epoch, state.current_epoch)
     for node, stored_node in zip(nodes, stored.nodes, strict=True):
@@ -132,7 +132,7 @@ def load_state(
         if mask and node.is_primary:
             state.assign_slots(mask, node)
         # The file doesn't record which candidate this node voted for, or when.
-        node.voted_epoch, node.voted_to_replace_at = state.last_vote_epoch, now
+        node.voted_to_replace_epoch, node.voted_to_replace_at = state.last_vote_epoch, now
         primary = state.primary_of(node)
         if primary is not None and primary.is_primary:
             primary.flags |= NodeFlag.MIGRATE_TO
@@ -146,7 +146,7 @@ def load_state(
             s: n for s, n in stored.importing_from if not myself.slot_mask >> s & 1
         }
         # The targets may have taken these slots while this node was down.
-        state.withheld_slots = set(state.migrating_to)
+        state.unadvertised_slots = set(state.migrating_to)
         state.availability.must_compare_data = bool(myself.slot_mask)
     apply_config(state, config)
     return state
@@ -179,7 +179,7 @@ def _load_node(stored: StoredNode, shard_id: NodeId, now: int) -> Node:
         replica_of=stored.replica_of if is_replica else None,
         ping_sent_at=now if has_pending_ping else None,
         pong_received_at=now if stored.pong_received_ms else None,
-        stored=stored,
+        cached_stored_node=stored,
     )
 
 

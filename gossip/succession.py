@@ -24,7 +24,7 @@ from typing import Final
 from ..slots import history
 from . import events, outputs
 from .failover_state import DataReport, Phase
-from .messages import DataTip, Fail, Heartbeat, MessageFlag, NodeFlag
+from .messages import Fail, Heartbeat, HistoryTipExtension, MessageFlag, NodeFlag
 from .state import ClusterState, Node
 from .turn import GossipTurn
 
@@ -47,37 +47,44 @@ def is_in_own_shard(state: ClusterState, node: Node) -> bool:
     return node.shard_id == myself.shard_id or primary_id in (node.node_id, node.replica_of)
 
 
-def data_tip_extension(turn: GossipTurn, receiver: Node) -> DataTip | None:
+def history_tip_extension(turn: GossipTurn, receiver: Node) -> HistoryTipExtension | None:
     """Return this node's report for a heartbeat, or None if the receiver doesn't get one."""
     if not (receiver.supports_data_history and is_in_own_shard(turn.state, receiver)):
         return None
-    tip = turn.local.tip()
-    return None if tip is None else DataTip(tip, was_following_primary(turn))
+    tip = turn.local_data.history_tip()
+    return None if tip is None else HistoryTipExtension(tip, was_following_primary(turn))
 
 
 def on_heartbeat(turn: GossipTurn, sender: Node, message: Heartbeat) -> None:
     """Record what a heartbeat reveals about its sender's data."""
     header = message.header
-    sender.supports_data_history = bool(header.message_flags & MessageFlag.HAS_HISTORY)
+    sender.supports_data_history = bool(header.message_flags & MessageFlag.SUPPORTS_DATA_HISTORY)
     if header.replica_of != sender.replica_of or not is_in_own_shard(turn.state, sender):
         return
-    sender.offset = header.offset
-    found = next((each for each in message.extensions if isinstance(each, DataTip)), None)
+    sender.replication_offset = header.replication_offset
+    found = next(
+        (each for each in message.extensions if isinstance(each, HistoryTipExtension)), None
+    )
     if found is not None:
-        sender.data_report = DataReport(found.tip, found.was_connected, turn.now)
+        sender.data_report = DataReport(found.tip, found.was_following_primary, turn.now)
     elif not sender.supports_data_history:
-        sender.data_report = DataReport(None, header.offset > 0, turn.now)
+        sender.data_report = DataReport(None, header.replication_offset > 0, turn.now)
     elif sender.data_report is not None:
         # The sender has restarted, and is loading its data.
-        sender.data_report = sender.data_report._replace(was_connected=False, is_current=False)
+        sender.data_report = sender.data_report._replace(
+            was_following_primary=False, is_current=False
+        )
 
 
 def compare_data_recency(turn: GossipTurn, node: Node) -> int:
     """Return 1 if a node's last report outranks this node, 0 for a tie, and otherwise -1."""
-    theirs, mine = None if node.data_report is None else node.data_report.tip, turn.local.tip()
+    theirs, mine = (
+        None if node.data_report is None else node.data_report.history_tip,
+        turn.local_data.history_tip(),
+    )
     if theirs is None or mine is None:
-        offset = turn.local.offset()
-        return (node.offset > offset) - (node.offset < offset)
+        offset = turn.local_data.replication_offset()
+        return (node.replication_offset > offset) - (node.replication_offset < offset)
     return history.is_ahead(theirs, mine) - history.is_ahead(mine, theirs)
 
 
@@ -88,7 +95,10 @@ def has_newer_data(turn: GossipTurn, node: Node) -> bool:
 
 def was_following_primary(turn: GossipTurn) -> bool:
     """Return whether this replica was following its primary until the primary failed."""
-    primary, silence_ms = turn.state.primary_of(turn.state.myself), turn.local.stream_silence_ms()
+    primary, silence_ms = (
+        turn.state.primary_of(turn.state.myself),
+        turn.local_data.current_primary_silence_ms(),
+    )
     if primary is None or silence_ms is None or turn.state.replicating_from != primary.node_id:
         return False
     if any(isinstance(change, outputs.BecomeReplica) for change in turn.changes):
@@ -113,7 +123,7 @@ def _eligible_shard_members(state: ClusterState) -> list[Node]:
     """Return the other nodes of this shard that could serve it."""
     return [
         node
-        for node in state.members()
+        for node in state.other_members()
         if is_in_own_shard(state, node)
         and (node.is_primary or not node.flags & NodeFlag.NOFAILOVER)
     ]
@@ -132,7 +142,7 @@ def _connected_replicas(state: ClusterState) -> list[Node]:
         if node.replica_of == primary_id
         and _has_reported_data(node)
         and node.data_report is not None
-        and node.data_report.was_connected
+        and node.data_report.was_following_primary
     ]
 
 
@@ -145,7 +155,7 @@ def outranks_connected_sibling(turn: GossipTurn) -> bool:
     return any(compare_data_recency(turn, node) < 0 for node in _connected_replicas(turn.state))
 
 
-def has_wait_expired(turn: GossipTurn, node: Node) -> bool:
+def has_report_wait_expired(turn: GossipTurn, node: Node) -> bool:
     """Return whether a member has been silent for long enough to stop waiting for its report.
 
     An early FAIL isn't enough, because the member may also be restarting. A primary also requires
@@ -157,7 +167,7 @@ def has_wait_expired(turn: GossipTurn, node: Node) -> bool:
     return node.has_timed_out and (node.is_failed or turn.state.myself.is_replica)
 
 
-def _must_wait_for(turn: GossipTurn, node: Node, *, is_strict: bool) -> bool:
+def _must_wait_for_data_report(turn: GossipTurn, node: Node, *, is_strict: bool) -> bool:
     limit_ms = _NEWER_DATA_WAIT_TIMEOUT_FACTOR * turn.config.node_timeout_ms
     if _has_reported_data(node):
         # A former primary that has just returned is about to become a replica, and a candidate.
@@ -165,7 +175,7 @@ def _must_wait_for(turn: GossipTurn, node: Node, *, is_strict: bool) -> bool:
             node.is_primary and not node.slot_mask and turn.now - node.created_at < limit_ms
         )
         return is_returning and has_newer_data(turn, node)
-    if is_strict or not has_wait_expired(turn, node):
+    if is_strict or not has_report_wait_expired(turn, node):
         return True
     # Without `cluster-join`, a replica's elections are as prompt as in Redis.
     may_wait_longer = turn.config.has_planner or turn.state.myself.is_primary
@@ -178,9 +188,9 @@ def must_wait_for_newer_data(turn: GossipTurn) -> bool:
     has_connected = _has_connected_replica(turn)
     if has_connected and turn.state.myself.is_replica:
         return False
-    is_strict = turn.config.waits_for_all_copies and not has_connected
+    is_strict = turn.config.waits_for_all_shard_nodes and not has_connected
     return any(
-        _must_wait_for(turn, node, is_strict=is_strict)
+        _must_wait_for_data_report(turn, node, is_strict=is_strict)
         for node in _eligible_shard_members(turn.state)
     )
 
@@ -207,16 +217,16 @@ def data_comparison_phase(turn: GossipTurn) -> Phase | None:
     """Return COMPARING or YIELDING while another node may have newer data than this primary."""
     state, myself = turn.state, turn.state.myself
     if turn.config.compares_data_after_restart and myself.slot_mask:
-        if not turn.local.is_loaded():
-            return Phase.COMPARING
+        if not turn.local_data.is_loaded():
+            return Phase.COMPARING_DATA
         replicas = (
             node for node in _eligible_shard_members(state) if node.replica_of == myself.node_id
         )
         if any(_has_reported_data(node) and has_newer_data(turn, node) for node in replicas):
             _request_replacement(turn)
-            return Phase.YIELDING
+            return Phase.YIELDING_TO_REPLICA
         if must_wait_for_newer_data(turn):
-            return Phase.COMPARING
+            return Phase.COMPARING_DATA
         report_missing_members(turn)
     myself.requests_replacement = False
     turn.request_change(outputs.StartHistoryBranch())
@@ -232,7 +242,7 @@ def _request_replacement(turn: GossipTurn) -> None:
         return
     state.replacement_requested_at = turn.now
     # The replicas need this node's new tip.
-    turn.must_announce = True
+    turn.must_broadcast_pong = True
     turn.broadcast(Fail(turn.header(), myself.node_id))
 
 

@@ -17,10 +17,10 @@ from .events import AddressChanged, AssertionFailed, Event, LinkDropped
 from .inputs import LocalData
 from .outputs import (
     BecomeReplica,
-    Change,
-    Close,
+    CloseLink,
     Connect,
     LinkAction,
+    NodeStateChange,
     OpenSlotsChanged,
     Outputs,
     Send,
@@ -42,20 +42,20 @@ class GossipTurn:
     state: ClusterState
     config: Config
     rng: RandomGenerator
-    local: LocalData
+    local_data: LocalData
     now: int
-    changes: list[Change] = Factory(list)
+    changes: list[NodeStateChange] = Factory(list)
     sends: list[Send] = Factory(list)
-    links: list[LinkAction] = Factory(list)
+    link_actions: list[LinkAction] = Factory(list)
     events: list[Event] = Factory(list)
     must_save: bool = False
-    must_sync: bool = False
+    must_fsync: bool = False
     #: Whether to check the health of the cluster at the end of the step.
     must_check_health: bool = False
     #: Whether to check for an election at the end of the step.
     must_check_election: bool = False
     #: Whether to announce this node's state to all members at the end of the step.
-    must_announce: bool = False
+    must_broadcast_pong: bool = False
 
     # ---- outputs ----
 
@@ -63,7 +63,7 @@ class GossipTurn:
         """Report an event."""
         self.events.append(event)
 
-    def require(self, condition: bool, rule: str) -> bool:
+    def assert_rule(self, condition: bool, rule: str) -> bool:
         """Assert a rule of the protocol. If this returns False, the caller must not act.
 
         Only a bug may cause a failure, so validate the input from peers beforehand.
@@ -72,40 +72,40 @@ class GossipTurn:
             self.emit(AssertionFailed(rule))
         return condition
 
-    def request_change(self, change: Change) -> None:
+    def request_change(self, change: NodeStateChange) -> None:
         """Request a change to the local node."""
         self.changes.append(change)
 
-    def save(self, *, sync: bool = False) -> None:
+    def schedule_save(self, *, sync: bool = False) -> None:
         """Schedule a save of nodes.conf. Pass `sync` if a packet may reveal the change.
 
         Changes caused by a message are saved on the next tick or, with `sync`, before the next
         packet is sent.
         """
         self.must_save = True
-        self.must_sync = self.must_sync or sync
+        self.must_fsync = self.must_fsync or sync
         self.state.cached_gossip_section = None
         self.state.may_have_orphaned_primaries = True
 
-    def changed(self, *, sync: bool = False) -> None:
+    def schedule_save_and_health_check(self, *, sync: bool = False) -> None:
         """Like `save`, for a change that may affect the health of the cluster."""
-        self.save(sync=sync)
+        self.schedule_save(sync=sync)
         self.must_check_health = True
 
     def outputs(self) -> Outputs:
         """Return the outputs of this step."""
-        if not (self.must_save or self.changes or self.sends or self.links or self.events):
+        if not (self.must_save or self.changes or self.sends or self.link_actions or self.events):
             return EMPTY_OUTPUTS
         # This save also includes any deferred changes.
-        must_sync = self.must_save and (self.must_sync or self.state.sync_is_due)
+        must_sync = self.must_save and (self.must_fsync or self.state.fsync_is_due)
         if self.must_save:
-            self.state.save_is_due = self.state.sync_is_due = False
+            self.state.save_is_due = self.state.fsync_is_due = False
         return Outputs(
-            save=to_stored_cluster(self.state) if self.must_save else None,
-            must_sync=must_sync,
+            state_to_save=to_stored_cluster(self.state) if self.must_save else None,
+            must_fsync=must_sync,
             changes=tuple(self.changes),
-            send=tuple(self.sends),
-            links=tuple(self.links),
+            packets_to_send=tuple(self.sends),
+            link_actions=tuple(self.link_actions),
             events=tuple(self.events),
         )
 
@@ -113,12 +113,12 @@ class GossipTurn:
 
     def send_on(self, link: Link, message: messages.Message) -> None:
         """Send a message over a link."""
-        self.state.count(self.state.sent_counts, messages.message_type(message))
+        self.state.count_message(self.state.sent_counts, messages.message_type(message))
         self.sends.append(Send(link.link_id, message))
 
     def send_to(self, node: Node, message: messages.Message) -> bool:
         """Send a message to a node over either link. Return False if it has no link."""
-        link = node.link if node.is_linked else node.inbound
+        link = node.outbound_link if node.is_linked else node.inbound_link
         if link is None:
             return False
         self.send_on(link, message)
@@ -126,7 +126,7 @@ class GossipTurn:
 
     def broadcast(self, message: messages.Message) -> None:
         """Send a message to all members."""
-        for node in self.state.members():
+        for node in self.state.other_members():
             self.send_to(node, message)
 
     def header(
@@ -143,7 +143,7 @@ class GossipTurn:
             sender=myself.node_id,
             current_epoch=state.current_epoch,
             config_epoch=shard_primary.config_epoch,
-            offset=self.local.offset(),
+            replication_offset=self.local_data.replication_offset(),
             port=config.port,
             cport=config.cport,
             pport=config.pport,
@@ -155,25 +155,25 @@ class GossipTurn:
             replica_of=myself.replica_of,
             promise_request_id=promise_request_id,
             granted_promise_id=granted_promise_id,
-            cluster_tag=state.cluster_tag,
+            cluster_id_hash=state.cluster_id_hash,
         )
 
     def claimed_slots(self, owner: Node) -> bytes:
         """Return the bitmap of an owner's slots, excluding any that this node withholds."""
         state = self.state
-        if owner is not state.myself or not state.withheld_slots:
+        if owner is not state.myself or not state.unadvertised_slots:
             return owner.slots
-        return mask_to_bitmap(owner.slot_mask & ~self.withheld_mask)
+        return mask_to_bitmap(owner.slot_mask & ~self.unadvertised_slot_mask)
 
     @property
-    def withheld_mask(self) -> int:
+    def unadvertised_slot_mask(self) -> int:
         """The slots that this node owns, but does not claim while they are marked as migrating."""
         state = self.state
-        return sum(1 << slot for slot in state.withheld_slots & state.migrating_to.keys())
+        return sum(1 << slot for slot in state.unadvertised_slots & state.migrating_to.keys())
 
     def gossip_entry(self, node: Node) -> messages.GossipEntry:
         """Build a gossip entry for another node."""
-        wall_ms, ping_sent_at = self.state.wall_ms, node.ping_sent_at
+        wall_ms, ping_sent_at = self.state.to_unix_ms, node.ping_sent_at
         return messages.GossipEntry(
             node.node_id,
             0 if ping_sent_at is None else wall_ms(ping_sent_at) // 1000,
@@ -185,7 +185,7 @@ class GossipTurn:
             node.pport,
         )
 
-    def extensions(self) -> tuple[messages.Extension, ...]:
+    def heartbeat_extensions(self) -> tuple[messages.Extension, ...]:
         """Return the extensions for a heartbeat, in the order used by Redis 7.2."""
         found: list[messages.Extension] = []
         if self.config.hostname:
@@ -206,9 +206,9 @@ class GossipTurn:
         link = Link(self.state.next_link_id, self.now, is_inbound=False, node=node)
         self.state.next_link_id += 1
         self.state.links[link.link_id] = link
-        node.link = link
+        node.outbound_link = link
         self.state.unlinked_nodes[node] = None
-        self.links.append(Connect(link.link_id, node.node_id, node.ip, node.cport))
+        self.link_actions.append(Connect(link.link_id, node.node_id, node.ip, node.cport))
 
     def close_link(self, link: Link | None, reason: reasons.LinkCloseReason) -> None:
         """Close a link, and ignore anything that still arrives on it."""
@@ -216,8 +216,8 @@ class GossipTurn:
             return
         if link.node is not None:
             self.emit(LinkDropped(link.node.node_id, reason))
-        self.state.detach(link)
-        self.links.append(Close(link.link_id))
+        self.state.detach_link(link)
+        self.link_actions.append(CloseLink(link.link_id))
 
     # ---- shared by several handlers ----
 
@@ -231,7 +231,7 @@ class GossipTurn:
         if had_migrations:
             self.report_open_slots()
         # Other nodes act on our claims, so our own slots must survive a crash.
-        self.changed(sync=owner is self.state.myself)
+        self.schedule_save_and_health_check(sync=owner is self.state.myself)
         return lost
 
     def report_open_slots(self) -> None:
@@ -260,10 +260,10 @@ class GossipTurn:
         node.ip = ip
         node.port, node.pport, node.cport = ports
         node.flags &= ~messages.NodeFlag.NOADDR
-        node.reconnect_at, node.connect_failures, node.is_refusing = None, 0, False
+        node.reconnect_at, node.connect_failures, node.is_refusing_connections = None, 0, False
         if has_moved:
-            self.close_link(node.link, reasons.LinkCloseReason.ADDRESS_CHANGED)
+            self.close_link(node.outbound_link, reasons.LinkCloseReason.ADDRESS_CHANGED)
         self.emit(AddressChanged(node.node_id, ip, node.cport))
-        self.changed()
+        self.schedule_save_and_health_check()
         if self.state.myself.replica_of == node.node_id:
             self.replicate_from(node)

@@ -38,7 +38,7 @@ class ClientViewOptions:
 
     #: Whether the client uses TLS, and so needs TLS ports.
     tls: bool = False
-    endpoint: outputs.EndpointType = outputs.EndpointType.IP
+    endpoint_type: outputs.EndpointType = outputs.EndpointType.IP
 
 
 DEFAULT_VIEW_OPTIONS: Final = ClientViewOptions()
@@ -56,7 +56,7 @@ def endpoint_of(node: Node, view_options: ClientViewOptions) -> str | None:
 
     None means that the client should use the host it's already connected to.
     """
-    match view_options.endpoint:
+    match view_options.endpoint_type:
         case outputs.EndpointType.IP:
             return node.ip
         case outputs.EndpointType.HOSTNAME:
@@ -75,7 +75,7 @@ def format_cluster_nodes(
     return "".join(node_line(core, node, view_options) + "\n" for node in core.state.nodes.values())
 
 
-def replica_lines(
+def format_cluster_replicas(
     core: GossipCore, node_id: NodeId, view_options: ClientViewOptions = DEFAULT_VIEW_OPTIONS
 ) -> list[str]:
     """Return the reply to CLUSTER REPLICAS for a known primary."""
@@ -92,14 +92,14 @@ def node_line(
     if node.hostname:
         address += f",{node.hostname}"
     primary = state.primary_of(node)
-    is_connected = node is state.myself or node.link is not None
+    is_connected = node is state.myself or node.outbound_link is not None
     fields = [
         node.node_id,
         address,
         format_flags(node.flags),
         "-" if primary is None else primary.node_id,
-        str(state.wall_ms(node.ping_sent_at)),
-        str(state.wall_ms(node.pong_received_at)),
+        str(state.to_unix_ms(node.ping_sent_at)),
+        str(state.to_unix_ms(node.pong_received_at)),
         str((primary or node).config_epoch),
         "connected" if is_connected else "disconnected",
     ]
@@ -120,9 +120,9 @@ def slots_view(
 ) -> list[tuple[list[tuple[int, int]], list[ReplyValue]]]:
     """Return each owner's ranges and nodes (owner, then readable replicas) for CLUSTER SLOTS."""
     found = []
-    for owner in core.state.owners.values():
+    for owner in core.state.slot_owners.values():
         members = [owner, *(r for r in core.state.replicas_of(owner) if _can_serve_reads(core, r))]
-        shown = [_slots_node_view(core, node, view_options) for node in members]
+        shown = [_cluster_slots_node_entry(core, node, view_options) for node in members]
         found.append((list(slot_ranges(owner.slots)), shown))
     return found
 
@@ -132,14 +132,16 @@ def _can_serve_reads(core: GossipCore, node: Node) -> bool:
 
 
 def _replication_offset(core: GossipCore, node: Node) -> int:
-    return core.own_offset() if node is core.state.myself else node.offset
+    return core.own_offset() if node is core.state.myself else node.replication_offset
 
 
-def _slots_node_view(core: GossipCore, node: Node, view_options: ClientViewOptions) -> ReplyValue:
+def _cluster_slots_node_entry(
+    core: GossipCore, node: Node, view_options: ClientViewOptions
+) -> ReplyValue:
     metadata: dict[str, ReplyValue] = {}
-    if view_options.endpoint is not outputs.EndpointType.IP:
+    if view_options.endpoint_type is not outputs.EndpointType.IP:
         metadata["ip"] = node.ip
-    if view_options.endpoint is not outputs.EndpointType.HOSTNAME and node.hostname:
+    if view_options.endpoint_type is not outputs.EndpointType.HOSTNAME and node.hostname:
         metadata["hostname"] = node.hostname
     return [
         endpoint_of(node, view_options),
@@ -203,7 +205,7 @@ def links_view(core: GossipCore, buffered: dict[int, int]) -> list[ReplyValue]:
     """Return the reply to CLUSTER LINKS. `buffered` maps link IDs to unsent byte counts."""
     found: list[ReplyValue] = []
     for node in core.state.other_nodes():
-        for link in (node.link, node.inbound):
+        for link in (node.outbound_link, node.inbound_link):
             if link is not None:
                 found.append(_link_view(core, node, link, buffered.get(link.link_id, 0)))
     return found
@@ -214,7 +216,7 @@ def _link_view(core: GossipCore, node: Node, link: Link, buffered_bytes: int) ->
     return {
         "direction": "from" if link.is_inbound else "to",
         "node": node.node_id,
-        "create-time": core.state.wall_ms(link.created_at),
+        "create-time": core.state.to_unix_ms(link.created_at),
         "events": events,
         "send-buffer-allocated": buffered_bytes,
         "send-buffer-used": buffered_bytes,
@@ -230,7 +232,7 @@ def format_cluster_info(
     """
     state = core.state
     counts = {"ok": 0, "pfail": 0, "fail": 0}
-    for owner in state.owners.values():
+    for owner in state.slot_owners.values():
         kind = "ok" if not owner.flags & FAILING_FLAGS else "fail" if owner.is_failed else "pfail"
         counts[kind] += owner.slot_mask.bit_count()
     shown = state.shard_primary(state.myself) or state.myself
@@ -241,7 +243,7 @@ def format_cluster_info(
         "cluster_slots_pfail": counts["pfail"],
         "cluster_slots_fail": counts["fail"],
         "cluster_known_nodes": len(state.nodes),
-        "cluster_size": len(state.owners),
+        "cluster_size": len(state.slot_owners),
         "cluster_current_epoch": state.current_epoch,
         "cluster_my_epoch": shown.config_epoch,
     }

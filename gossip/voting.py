@@ -7,9 +7,9 @@ A vote is denied, with a reason, unless all of the following are true:
 * This node hasn't voted for another replica of the same primary within twice the node timeout. This
   prevents two replicas from winning in quick succession.
 * None of the claimed slots belongs to a node with a greater epoch.
-* This node isn't bound by a promise to the owner of a claimed slot (see `promises`), and its
-  predecessor can no longer vote in its place. If this condition fails, the request is reevaluated
-  once it holds.
+* This node isn't bound by a promise to the owner of a claimed slot (see `no_failover_promises`),
+  and its predecessor can no longer vote in its place. If this condition fails, the request is
+  reevaluated once it holds.
 
 The vote is persisted before it's sent.
 
@@ -17,9 +17,9 @@ Unlike in Redis, a candidate with a stale view is sent the updates it has missed
 minority doesn't vote.
 """
 
-from . import events, promises, reasons
+from . import events, no_failover_promises, reasons
 from .claims import send_updates
-from .failover_attempts import timeout_ms
+from .failover_attempts import election_node_timeout_ms
 from .messages import FailoverAuthAck, FailoverAuthRequest, Header, MessageFlag
 from .state import ClusterState, Link, Node, bitmap_to_mask
 from .turn import GossipTurn
@@ -39,14 +39,14 @@ def on_vote_request(
             header = message.header
             send_updates(turn, candidate, header.config_epoch, header.slots, link)
         return
-    if not turn.require(state.last_vote_epoch < state.current_epoch, "one vote per epoch"):
+    if not turn.assert_rule(state.last_vote_epoch < state.current_epoch, "one vote per epoch"):
         return
     primary = state.primary_of(candidate)
     state.last_vote_epoch = state.current_epoch
     if primary is not None:
-        primary.voted_at, primary.voted_for = turn.now, candidate.node_id
-    promises.record_vote(turn, bitmap_to_mask(message.header.slots))
-    turn.save(sync=True)
+        primary.voted_for_replica_at, primary.voted_for_replica_id = turn.now, candidate.node_id
+    no_failover_promises.record_vote_to_replace(turn, bitmap_to_mask(message.header.slots))
+    turn.schedule_save(sync=True)
     turn.emit(events.VoteGranted(candidate.node_id, state.current_epoch))
     turn.send_on(link, FailoverAuthAck(turn.header()))
 
@@ -59,7 +59,7 @@ def on_tick(turn: GossipTurn) -> None:
     elif state.voter_since is None:
         state.voter_since = turn.now
     for candidate_id, (requested_at, message) in list(state.deferred_vote_requests.items()):
-        is_expired = turn.now - requested_at > 2 * timeout_ms(turn)
+        is_expired = turn.now - requested_at > 2 * election_node_timeout_ms(turn)
         if not is_expired and _must_defer_vote(turn, message.header):
             continue
         del state.deferred_vote_requests[candidate_id]
@@ -67,7 +67,7 @@ def on_tick(turn: GossipTurn) -> None:
             # The candidate has given up by now.
             continue
         candidate = state.maybe_member(candidate_id)
-        link = None if candidate is None else candidate.inbound or candidate.link
+        link = None if candidate is None else candidate.inbound_link or candidate.outbound_link
         if candidate is not None and link is not None and link.is_up:
             on_vote_request(turn, link, candidate, message)
 
@@ -102,8 +102,8 @@ def _vote_refusal_reason(
 
 def _must_defer_vote(turn: GossipTurn, header: Header) -> bool:
     if header.message_flags & MessageFlag.FORCEACK:
-        return promises.may_predecessor_still_vote(turn)
-    return promises.is_bound_by_promise(turn, bitmap_to_mask(header.slots))
+        return no_failover_promises.may_predecessor_still_vote(turn)
+    return no_failover_promises.is_bound_by_promise(turn, bitmap_to_mask(header.slots))
 
 
 def has_voted(state: ClusterState) -> bool:
@@ -113,9 +113,9 @@ def has_voted(state: ClusterState) -> bool:
 
 def voted_for_other_replica(turn: GossipTurn, primary: Node, candidate: Node) -> bool:
     """Return whether this node recently voted for another replica of the same primary."""
-    if primary.voted_at is None or primary.voted_for == candidate.node_id:
+    if primary.voted_for_replica_at is None or primary.voted_for_replica_id == candidate.node_id:
         return False
-    return turn.now - primary.voted_at < 2 * turn.config.node_timeout_ms
+    return turn.now - primary.voted_for_replica_at < 2 * turn.config.node_timeout_ms
 
 
 def is_stale_claim(turn: GossipTurn, slots: bytes, config_epoch: int) -> bool:
@@ -123,5 +123,5 @@ def is_stale_claim(turn: GossipTurn, slots: bytes, config_epoch: int) -> bool:
     claimed = bitmap_to_mask(slots) & ~turn.state.unclaimed_slots
     return any(
         owner.slot_mask & claimed and owner.config_epoch > config_epoch
-        for owner in turn.state.owners.values()
+        for owner in turn.state.slot_owners.values()
     )

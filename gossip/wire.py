@@ -46,10 +46,10 @@ from .messages import (
     message_type,
 )
 
-__all__ = ["LIGHT_BIT", "BadPacket", "BadPacketReason", "decode_untrusted", "encode"]
+__all__ = ["LIGHT_HEADER_BIT", "BadPacket", "BadPacketReason", "decode_untrusted", "encode"]
 
 #: Set in the type field by Valkey 8.1 and later to indicate a 16-byte header without a sender.
-LIGHT_BIT: Final = 0x8000
+LIGHT_HEADER_BIT: Final = 0x8000
 
 _NULL_NODE_ID: Final = bytes(limits.NODE_ID_CHARS)
 #: The module ID used for shard and planner messages. Real modules use a hash of their name.
@@ -76,7 +76,7 @@ _PREFIX_FIELDS: Final = (
     ("type", "H", 12),
     ("count", "H", 14),
 )
-_PREFIX_STRUCT: Final = _make_struct(limits.PREFIX_BYTES, *_PREFIX_FIELDS)
+_PREFIX_STRUCT: Final = _make_struct(limits.FRAME_PREFIX_BYTES, *_PREFIX_FIELDS)
 _HEADER_STRUCT: Final = _make_struct(
     limits.HEADER_BYTES,
     *_PREFIX_FIELDS,
@@ -119,7 +119,7 @@ _UPDATE_STRUCT: Final = _make_struct(
     ("slots", "2048s", 48),
 )
 _PUBLISH_STRUCT: Final = _make_struct(
-    limits.PUBLISH_LENGTHS_BYTES,
+    limits.PUBLISH_LENGTH_FIELDS_BYTES,
     ("channel_length", "I", 0),
     ("message_length", "I", 4),
 )
@@ -142,7 +142,12 @@ def encode(message: Message) -> bytes:
         length = limits.LIGHT_HEADER_BYTES + len(body)
         return (
             _PREFIX_STRUCT.pack(
-                limits.SIGNATURE, length, limits.PROTOCOL_VERSION, 0, type_number | LIGHT_BIT, 0
+                limits.SIGNATURE,
+                length,
+                limits.PROTOCOL_VERSION,
+                0,
+                type_number | LIGHT_HEADER_BIT,
+                0,
             )
             + body
         )
@@ -170,13 +175,13 @@ def _encode_body(message: Message) -> bytes:
             )
         case ShardMessage():
             return (
-                _MODULE_STRUCT.pack(_MODULE_ID, len(message.text), _SHARD_MESSAGE_TYPE)
-                + message.text
+                _MODULE_STRUCT.pack(_MODULE_ID, len(message.payload), _SHARD_MESSAGE_TYPE)
+                + message.payload
             )
         case PlanMessage():
             return (
-                _MODULE_STRUCT.pack(_MODULE_ID, len(message.text), _PLAN_MESSAGE_TYPE)
-                + message.text
+                _MODULE_STRUCT.pack(_MODULE_ID, len(message.payload), _PLAN_MESSAGE_TYPE)
+                + message.payload
             )
         case IgnoredMessage():
             return message.body
@@ -200,13 +205,13 @@ def _encode_header(
         gossip_count,
         header.current_epoch,
         header.config_epoch,
-        header.offset,
+        header.replication_offset,
         encode_node_id(header.sender),
         _encode_slots(header.slots),
         _NULL_NODE_ID if header.replica_of is None else encode_node_id(header.replica_of),
         _encode_ip(header.ip),
         extension_count,
-        header.cluster_tag,
+        header.cluster_id_hash,
         header.pport,
         header.cport,
         header.flags,
@@ -248,7 +253,7 @@ def _encode_ip(ip: str) -> bytes:
 
 def decode_untrusted(frame: bytes) -> Message:
     """Decode a complete frame from `frame.FrameReader`. Raise BadPacket if it's invalid."""
-    if len(frame) < limits.PREFIX_BYTES:
+    if len(frame) < limits.FRAME_PREFIX_BYTES:
         raise BadPacket(BadPacketReason.TOO_SHORT)
     signature, length, version, _port, type_number, _count = _PREFIX_STRUCT.unpack_from(frame)
     if signature != limits.SIGNATURE:
@@ -257,8 +262,8 @@ def decode_untrusted(frame: bytes) -> Message:
         raise BadPacket(BadPacketReason.LENGTH_MISMATCH)
     if version != limits.PROTOCOL_VERSION:
         raise BadPacket(BadPacketReason.BAD_VERSION)
-    if type_number & LIGHT_BIT:
-        return _decode_light(frame, type_number & ~LIGHT_BIT)
+    if type_number & LIGHT_HEADER_BIT:
+        return _decode_light_message(frame, type_number & ~LIGHT_HEADER_BIT)
     if length < limits.HEADER_BYTES:
         raise BadPacket(BadPacketReason.TOO_SHORT)
     header, gossip_count, extension_count = _decode_header(frame)
@@ -356,7 +361,7 @@ def _decode_heartbeat(
 
 
 def _decode_fail(header: Header, frame: bytes) -> Fail:
-    _require_body(frame, limits.NODE_ID_CHARS)
+    _require_body_length(frame, limits.NODE_ID_CHARS)
     return Fail(header, decode_node_id_untrusted(frame[limits.HEADER_BYTES :]))
 
 
@@ -369,17 +374,17 @@ def _decode_publish_shard(header: Header, frame: bytes) -> Publish:
 
 
 def _decode_auth_request(header: Header, frame: bytes) -> FailoverAuthRequest:
-    _require_body(frame, 0)
+    _require_body_length(frame, 0)
     return FailoverAuthRequest(header)
 
 
 def _decode_auth_ack(header: Header, frame: bytes) -> FailoverAuthAck:
-    _require_body(frame, 0)
+    _require_body_length(frame, 0)
     return FailoverAuthAck(header)
 
 
 def _decode_update(header: Header, frame: bytes) -> Update:
-    _require_body(frame, limits.UPDATE_BODY_BYTES)
+    _require_body_length(frame, limits.UPDATE_BODY_BYTES)
     config_epoch, node_id, slots = _UPDATE_STRUCT.unpack_from(frame, limits.HEADER_BYTES)
     if config_epoch > limits.MAX_EPOCH:
         raise BadPacket(BadPacketReason.EPOCH_TOO_LARGE)
@@ -387,7 +392,7 @@ def _decode_update(header: Header, frame: bytes) -> Update:
 
 
 def _decode_mfstart(header: Header, frame: bytes) -> MfStart:
-    _require_body(frame, 0)
+    _require_body_length(frame, 0)
     return MfStart(header)
 
 
@@ -404,7 +409,7 @@ def _decode_module(
     return message
 
 
-def _decode_light(frame: bytes, type_number: int) -> Message:
+def _decode_light_message(frame: bytes, type_number: int) -> Message:
     start = limits.LIGHT_HEADER_BYTES
     match type_number:
         case MessageType.PUBLISH:
@@ -439,7 +444,7 @@ def _decode_module_as_ignored(header: Header | None, frame: bytes, start: int) -
     return IgnoredMessage(header, MessageType.MODULE, frame[start:])
 
 
-def _require_body(frame: bytes, body_bytes: int) -> None:
+def _require_body_length(frame: bytes, body_bytes: int) -> None:
     if len(frame) != limits.HEADER_BYTES + body_bytes:
         raise BadPacket(BadPacketReason.BODY_LENGTH_WRONG)
 

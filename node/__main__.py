@@ -22,9 +22,9 @@ from .config import (
 from .config.syntax import decode_lossless
 from .core import IS_COMPILED
 from .platforms import UnsupportedError, files, process
-from .runtime.clients.idle import IdleClock
+from .runtime.clients.idle import ServeWhileIdleClock
 from .runtime.clients.listeners import CannotListenError
-from .runtime.server import Server, banner
+from .runtime.server import Server, startup_banner
 from .runtime.system.config_files import DiskFiles
 from .runtime.system.crashes import enable_crash_reports, exit_on_out_of_memory
 from .runtime.system.garbage import tune_garbage_collector
@@ -83,7 +83,7 @@ def main() -> int:
                 decode_lossless(sys.stdin.buffer.read())
                 if command_line.reads_standard_input
                 else "",
-                command_line.options,
+                command_line.directive_lines,
             ),
         )
     except ConfigError as failure:
@@ -148,13 +148,13 @@ def serve(
     if config.pidfile or config.daemonize:
         _write_pid_file(config.pidfile or "/var/run/redis.pid", log)
     if config.always_show_logo or (not config.logfile and sys.stdout.isatty()):
-        log.write_raw(banner(config))
+        log.write_raw(startup_banner(config))
     else:
-        log.notice(f"Running mode={config.mode}, port={config.port}.")
+        log.notice(f"Running mode={config.server_mode}, port={config.port}.")
     log.warning("Server initialized")
     tune_garbage_collector()
     with exit_on_out_of_memory(log):
-        exit_code = trio.run(server.run, clock=IdleClock(server.plane))
+        exit_code = trio.run(server.run, clock=ServeWhileIdleClock(server.plane))
     with contextlib.suppress(OSError):
         sys.stdout.flush()
     return exit_code

@@ -22,7 +22,7 @@ class CommandError(Exception):
         return b"-" + self.text.replace(b"\r", b" ").replace(b"\n", b" ") + b"\r\n"
 
 
-class AlreadyCountedError(CommandError):
+class CountedScriptCallError(CommandError):
     """An error from a command inside a script, which has already been counted in the stats."""
 
 
@@ -71,7 +71,7 @@ INCREMENT_OVERFLOW = CommandError(b"ERR increment or decrement would overflow")
 NAN_OR_INFINITY = CommandError(b"ERR increment would produce NaN or Infinity")
 NO_AUTH = CommandError(b"NOAUTH Authentication required.")
 WRONG_PASSWORD = CommandError(b"WRONGPASS invalid username-password pair or user is disabled.")
-REPLY_TOO_LONG = CommandError(b"ERR not enough memory for the reply")
+NO_MEMORY_FOR_REPLY = CommandError(b"ERR not enough memory for the reply")
 OUT_OF_MEMORY = CommandError(b"OOM command not allowed when used memory > 'maxmemory'.")
 SYSTEM_OUT_OF_MEMORY = CommandError(
     b"OOM command not allowed when the system grants no more memory."
@@ -88,12 +88,12 @@ MASTER_DOWN = CommandError(
     b"MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
 )
 READ_ONLY_REPLICA = CommandError(b"READONLY You can't write against a read only replica.")
-REPLICA_KEYSPACE_ACCESS = CommandError(b"ERR Replica can't interact with the keyspace")
+REPLICA_KEYSPACE_ACCESS_DENIED = CommandError(b"ERR Replica can't interact with the keyspace")
 NOT_ENOUGH_REPLICAS = CommandError(b"NOREPLICAS Not enough good replicas to write.")
 CROSS_SLOT = RedirectError(b"CROSSSLOT Keys in request don't hash to the same slot")
 REQUEST_SPANS_ALL_NODES = RedirectError(b"ERR The request concerns all nodes")
 NUMKEYS_NEGATIVE = CommandError(b"ERR Number of keys can't be negative")
-TOO_MANY_KEYS = CommandError(b"ERR Number of keys can't be greater than number of args")
+NUMKEYS_EXCEEDS_ARGS = CommandError(b"ERR Number of keys can't be greater than number of args")
 NO_SCRIPT = CommandError(b"NOSCRIPT No matching script. Please use EVAL.")
 NOT_ALLOWED_IN_MULTI = CommandError(b"ERR Command not allowed inside a transaction")
 BUSY_KEY = CommandError(b"BUSYKEY Target key name already exists.")

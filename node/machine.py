@@ -59,7 +59,7 @@ from .features.pubsub import PubSub
 from .features.resident_memory import AutoMaxmemory, ResidentMemory
 from .features.tracking import ClientTracking
 from .features.watching import WatchedKeys
-from .migration.coordinator import SlotMigration
+from .migration.coordinator import SlotMigrationCoordinator
 from .migration.handover import DurableHandovers
 from .migration.tasks import MigrationTasks
 from .migration.transfers import KeyTransfers
@@ -79,7 +79,7 @@ from .settings import apply_settings
 from .sources.hooks import SourceHooks
 from .sources.loads import SourceLoads
 from .sources.reading import ReadThrough
-from .sources.write_behind import WriteBehindQueue, unsaved_counts
+from .sources.write_behind import WriteBehindQueue, write_behind_info_fields
 from .sources.write_through import SaveConfirmations
 from .values.producers import ProducerExpiryCycle
 
@@ -109,33 +109,37 @@ class Machine:
         self.defrag = self._context.defrag
         self.observers = self._context.observers
         self._debug_switches = add(DebugSwitches())
-        self._field_expiry = FieldExpiryCycle(self.keyspace, self.chores, self._may_expire)
-        self._producer_expiry = ProducerExpiryCycle(self._context.limits.producers)
-        garbage = self._context.garbage
-        self._expiry = ExpiryCycle(self.keyspace, garbage, self.chores, self._may_expire)
+        self._field_expiry = FieldExpiryCycle(
+            self.keyspace, self.chores, self._may_run_active_expiry
+        )
+        self._stream_producer_expiry = ProducerExpiryCycle(
+            self._context.encoding_limits.stream_producers
+        )
+        garbage = self._context.lazy_free
+        self._expiry = ExpiryCycle(self.keyspace, garbage, self.chores, self._may_run_active_expiry)
         self.clients = add(Clients(self._context, make_default_user()))
         self.gate = add(make(Gate))
         self.accounts = add(make(Accounts, format_client_info))
         holds = add(make(RequestHolds))
         requests = make(RequestRunner)
         #: Processes bytes from a client; returns the bytes to send, if any.
-        self.receive = requests.receive
+        self.process_input = requests.receive
         #: Processes the remaining input from the point where the core stopped.
-        self.resume = requests.resume
+        self.process_remaining_input = requests.resume_after_core
         #: The request loop, which serves clients without entering Python when compiled; see
         #: `core/`.
-        self.loop = add(requests.loop, Loop)
+        self.request_loop = add(requests.loop, Loop)
         #: Runs the requests in a session's backlog, unless the session is waiting.
-        self.proceed = requests.proceed
+        self.run_backlog = requests.run_backlog
         #: Removes a client.
-        self.disconnect = self.clients.disconnect
+        self.disconnect_client = self.clients.disconnect
         #: The callbacks to run on each tick, in order.
-        self.ticks: list[Callable[[], None]] = [holds.on_tick, auto_limit.on_tick]
+        self.tick_callbacks: list[Callable[[], None]] = [holds.on_tick, auto_limit.on_tick]
         #: The cluster state, or None if cluster mode is disabled.
         self.cluster: Cluster | None = None
         self._add_features()
         self._add_persistence_and_replication()
-        self.gate.open(parts)
+        self.gate.bind_commands(parts)
         apply_settings(parts)
 
     def _add_features(self) -> None:
@@ -148,7 +152,7 @@ class Machine:
         memory = add(make(Eviction))
         logins = add(make(PendingLogins))
         add(make(ResidentMemory))
-        self.ticks += [
+        self.tick_callbacks += [
             memory.on_tick,
             add(make(MissRatioEstimator)).on_tick,
             add(make(HotKeyTracking)).on_tick,
@@ -178,15 +182,15 @@ class Machine:
         self.persistence = add(make(Persistence))
         self.replication = add(make(Replication))
         shutdown = add(make(Shutdown))
-        self.replication.ack_listeners.append(shutdown.check)
+        self.replication.ack_listeners.append(shutdown.advance)
         add(make(KeyTransfers))
         add(make(SuspendedCommands))
         add(make(KeyChangeWatchers))
         traffic = add(make(TrafficStats))
-        self.ticks += [
+        self.tick_callbacks += [
             self.persistence.on_tick,
             self.replication.on_tick,
-            shutdown.check,
+            shutdown.advance,
             traffic.on_tick,
         ]
         self.parts[ResidentMemory].usage_by_category = self._memory_categories
@@ -194,22 +198,22 @@ class Machine:
         sections = add(create_info_registry(self.parts))
         sections.add("modules", modules_info_section)
         sections.add("modules", metadata_info_section)
-        sections.add("stats", unsaved_counts)
+        sections.add("stats", write_behind_info_fields)
 
     def _memory_categories(self) -> dict[str, int]:
         """Return the memory usage other than data, by the names that the log uses."""
         use = measure_memory_usage(self._context, self.clients, self.persistence, self.replication)
         return {
-            "client buffers": use.clients,
+            "client buffers": use.client_buffer_bytes,
             "tracking table": use.tracking_table_bytes,
             "replication backlog": use.backlog_bytes,
-            "replica buffers": use.replicas,
+            "replica buffers": use.replica_buffer_bytes,
             "AOF buffer": use.aof_buffer_bytes,
             "Lua scripts": self.parts[ScriptCache].lua_bytes,
             "Lua functions": self.functions.lua_bytes,
         }
 
-    def join(
+    def enable_cluster_mode(
         self,
         runtime: ClusterRuntime,
         stored: StoredCluster | None,
@@ -219,27 +223,29 @@ class Machine:
         add, make = self.parts.add, self.parts.construct
         add(make(ClusterClients))
         cluster = self.cluster = add(make(Cluster, runtime, stored, rng or self.rng))
-        self.gate.set_route(cluster.routing.check, cluster.routing.served)
-        links = add(make(ShardLinks, cluster.shard))
-        cluster.shard.use(links)
+        self.gate.set_routing_check(
+            cluster.routing.check_can_serve, cluster.routing.fast_path_slots
+        )
+        links = add(make(ShardLinks, cluster.durable_shard))
+        cluster.durable_shard.set_link_handler(links)
         add(make(NodeAuthentication))
         self.parts[ReadThrough].redirect_to_primary = cluster.routing.ask_redirect_to_primary
-        migration = add(make(SlotMigration))
+        migration = add(make(SlotMigrationCoordinator))
         cluster.listeners.append(migration)
         add(make(DurableHandovers))
-        self.parts[Shutdown].join(make(ShutdownHandover))
-        self.parts[KeyspaceNotifications].join(cluster.publish)
-        self.parts[PubSub].join(cluster.publish)
-        self.replication.online_listeners.append(cluster.marks.on_replica_online)
-        self.parts[RunningScript].run_time_listeners.append(cluster.keep_alive)
-        self.ticks += [migration.on_tick, add(make(MigrationTasks)).on_tick]
+        self.parts[Shutdown].set_cluster_hooks(make(ShutdownHandover))
+        self.parts[KeyspaceNotifications].set_cluster_publisher(cluster.publish)
+        self.parts[PubSub].set_cluster_publisher(cluster.publish)
+        self.replication.replica_online_listeners.append(cluster.open_slot_sender.on_replica_online)
+        self.parts[RunningScript].elapsed_time_callbacks.append(cluster.send_heartbeats_while_busy)
+        self.tick_callbacks += [migration.on_tick, add(make(MigrationTasks)).on_tick]
         return cluster
 
     # --- clients -----------------------------------------------------------------------------
 
-    def connect(self, address: str, local_address: str) -> Session:
+    def connect_client(self, address: str, local_address: str) -> Session:
         """Register a new client."""
-        return self.clients.connect(self.gate.classify, address, local_address)
+        return self.clients.connect(self.gate.update_needs_gate, address, local_address)
 
     # --- time --------------------------------------------------------------------------------
 
@@ -250,18 +256,20 @@ class Machine:
             return
         self._expiry.on_tick(self.config.active_expire_effort)
         self._field_expiry.untrack_deleted_hashes()
-        if self.snapshots.current is None:
+        if self.snapshots.current_snapshot is None:
             # This modifies streams without accessing their keys, so a running snapshot would miss
             # the change.
-            self._producer_expiry.run(self.clock.now_ms)
+            self._stream_producer_expiry.run(self.clock.now_ms)
         self.clients.close_idle()
-        for hook in self.ticks:
+        for hook in self.tick_callbacks:
             hook()
         self.chores.on_tick()
         self.chores.run_until(is_time_up)
 
-    def _may_expire(self) -> bool:
+    def _may_run_active_expiry(self) -> bool:
         """Return whether active expiration of keys and fields may run now."""
         switches = self._debug_switches
-        is_halted = switches.cron_is_paused or self.clock.is_paused or self.loading.is_active
+        is_halted = (
+            switches.cron_is_paused or self.clock.are_clients_paused or self.loading.is_active
+        )
         return switches.active_expiry and not is_halted

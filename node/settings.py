@@ -25,7 +25,7 @@ _COMMANDLOG_DIRECTIVES: Final = (
     *("commandlog-reply-larger-than", "commandlog-large-reply-max-len"),
 )
 #: The attributes of `kernel.limits`, each named after its directive.
-_COLLECTION_LIMITS: Final = (
+_ENCODING_LIMIT_NAMES: Final = (
     "hash_max_listpack_entries",
     "hash_max_listpack_value",
     "list_max_listpack_size",
@@ -57,18 +57,18 @@ def apply_settings(parts: NodeParts) -> None:
 
     # Do this before the `user` lines, because a `user default` line takes precedence.
     default_password()
-    config.on_change("requirepass", _as_infallible_hook(default_password))
+    config.on_change("requirepass", _as_always_accepting_hook(default_password))
     _apply_user_and_rename_lines(config, gate, accounts)
 
     def slowlog() -> None:
-        log = stats.slow
+        log = stats.slow_log
         log.threshold = config.slowlog_log_slower_than
         log.set_max_length(config.slowlog_max_len)
         # With such a low threshold, each command must be timed, which only the gate does.
-        gate.set_required("slowlog", 0 <= config.slowlog_log_slower_than < 1000)
+        gate.set_required_for_all("slowlog", 0 <= config.slowlog_log_slower_than < 1000)
 
     def large_commands() -> None:
-        requests, replies = stats.large_requests, stats.large_replies
+        requests, replies = stats.large_request_log, stats.large_reply_log
         requests.threshold = config.commandlog_request_larger_than
         replies.threshold = config.commandlog_reply_larger_than
         requests.set_max_length(config.commandlog_large_request_max_len)
@@ -79,8 +79,8 @@ def apply_settings(parts: NodeParts) -> None:
         gate.measure_slots(config.cluster_enabled and config.cluster_slot_stats_enabled)
 
     def latency() -> None:
-        stats.latency.watch(config.latency_monitor_threshold)
-        gate.set_required("latency", 0 < config.latency_monitor_threshold <= 1)
+        stats.latency.set_threshold(config.latency_monitor_threshold)
+        gate.set_required_for_all("latency", 0 < config.latency_monitor_threshold <= 1)
 
     def memory_policy() -> None:
         memory.set_policy(EvictionPolicy(config.maxmemory_policy))
@@ -90,13 +90,13 @@ def apply_settings(parts: NodeParts) -> None:
             session.stream.set_bulk_max(config.proto_max_bulk_len)
 
     def collection_limits() -> None:
-        for name in _COLLECTION_LIMITS:
-            setattr(context.limits, name, getattr(config, name))
+        for name in _ENCODING_LIMIT_NAMES:
+            setattr(context.encoding_limits, name, getattr(config, name))
 
     config.on_change("cluster-durable", partial(_validate_cluster_durable, config))
     for names, apply in (
         (("slowlog-log-slower-than", "slowlog-max-len"), slowlog),
-        (_SLOWLOG_ENTRY_DIRECTIVES, partial(_limit_log_entries, context)),
+        (_SLOWLOG_ENTRY_DIRECTIVES, partial(_apply_slowlog_entry_limits, context)),
         (_COMMANDLOG_DIRECTIVES, large_commands),
         (("cluster-slot-stats-enabled",), slot_use),
         (("latency-monitor-threshold",), latency),
@@ -107,11 +107,11 @@ def apply_settings(parts: NodeParts) -> None:
         (("maxmemory",), lambda: memory.set_limit(config.maxmemory)),
         (("miss-ratio-curve", "maxmemory", "maxmemory-policy"), miss_ratio.configure),
         (("proto-max-bulk-len",), bulk_length),
-        (tuple(name.replace("_", "-") for name in _COLLECTION_LIMITS), collection_limits),
+        (tuple(name.replace("_", "-") for name in _ENCODING_LIMIT_NAMES), collection_limits),
     ):
         apply()
         for name in names:
-            config.on_change(name, _as_infallible_hook(apply))
+            config.on_change(name, _as_always_accepting_hook(apply))
     if (reason := _apply_compression(context)) is not None:
         raise _config_line_error("value-compression", ["yes"], reason)
     for name in ("value-compression", "maxmemory"):
@@ -131,9 +131,9 @@ def _apply_compression(context: NodeContext) -> str | None:
     return None
 
 
-def _limit_log_entries(context: NodeContext) -> None:
+def _apply_slowlog_entry_limits(context: NodeContext) -> None:
     stats, config = context.request_stats, context.config
-    for log in (stats.slow, stats.large_requests, stats.large_replies):
+    for log in (stats.slow_log, stats.large_request_log, stats.large_reply_log):
         log.arguments_max = config.slowlog_entry_max_argc
         log.argument_max_bytes = config.slowlog_entry_max_string_len
 
@@ -156,7 +156,7 @@ def _apply_user_and_rename_lines(config: Config, gate: Gate, accounts: Accounts)
         raise ConfigFileError(None, "user", reason)
     for name, args in config.unhandled_lines:
         if name == "rename-command":
-            reason = gate.rename(encode_lossless(args[0]), encode_lossless(args[1]))
+            reason = gate.rename_command(encode_lossless(args[0]), encode_lossless(args[1]))
             if reason is not None:
                 raise _config_line_error(name, args, reason)
 
@@ -166,7 +166,7 @@ def _config_line_error(name: str, args: list[str], reason: str) -> ConfigFileErr
     return ConfigFileError(None, line, f"'{line}': {reason}")
 
 
-def _as_infallible_hook(apply: Callable[[], None]) -> Callable[[], str | None]:
+def _as_always_accepting_hook(apply: Callable[[], None]) -> Callable[[], str | None]:
     """Wrap `apply` as a change callback that never rejects a value."""
 
     def hook() -> None:

@@ -16,7 +16,7 @@ SHARDS_MAX: Final = 1_000
 REPLICAS_MAX: Final = 15
 _SLOT_MASK: Final = SLOT_COUNT - 1
 #: Searching for an int is five times as fast as searching for a bytes object.
-_BRACE: Final = ord("{")
+_OPEN_BRACE: Final = ord("{")
 _ZERO_CRC_SEEDS: Final = repeat(0)
 _TAG_CHARACTERS: Final = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 
@@ -36,7 +36,7 @@ def hash_tag(key: bytes) -> bytes:
 
 def key_slot(key: bytes) -> int:
     """Return the hash slot of a key."""
-    if _BRACE in key:
+    if _OPEN_BRACE in key:
         key = hash_tag(key)
     return crc_hqx(key, 0) & _SLOT_MASK
 
@@ -46,7 +46,7 @@ def slots_of(keys: Sequence[bytes]) -> list[int]:
 
     There are fast paths for keys without hash tags, and for keys that share a tagged prefix.
     """
-    if _BRACE not in b"".join(keys):
+    if _OPEN_BRACE not in b"".join(keys):
         return [code & _SLOT_MASK for code in map(crc_hqx, keys, _ZERO_CRC_SEEDS)]
     first = keys[0]
     start = first.find(b"{")

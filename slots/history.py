@@ -11,10 +11,10 @@ Neither copy covers the other. B has the greater rank, and they share the writes
 
 Offsets are those of the replication stream, so they increase along a history. A node that is
 writing or receiving a branch has a *lineage*: a history whose last tip has the offset
-`OPEN_OFFSET`. It stays the same from one write to the next, and `history_up_to` turns it into a
-history.
+`UNFINISHED_BRANCH_OFFSET`. It stays the same from one write to the next, and `history_up_to` turns
+it into a history.
 
-Every decision to promote, restart, erase or resume a copy derives from `covers` and
+Every decision to promote, restart, erase or resume a copy derives from `includes_all_writes` and
 `promotion_rank`.
 """
 
@@ -22,44 +22,49 @@ import re
 from typing import Final, NamedTuple, TypeAlias
 
 #: The offset of a branch that is still being written.
-OPEN_OFFSET: Final = (1 << 63) - 1
-#: Dropping tips can only make `covers` false. This many fit in one comment line of an AOF.
-TIPS_MAX: Final = 13
-BRANCH_CHARS: Final = 16
-START_COUNT_MAX: Final = (1 << 32) - 1
-_BRANCH: Final = re.compile(rb"[0-9a-f]{%d}" % BRANCH_CHARS)
-_TIP: Final = re.compile(r"([0-9]{1,19})\.([0-9]{1,10})\.([0-9]{1,19})\.([0-9a-f]{16})")
+UNFINISHED_BRANCH_OFFSET: Final = (1 << 63) - 1
+#: Dropping tips can only make `includes_all_writes` false. This many fit in one comment line of an
+#: AOF.
+BRANCH_TIPS_MAX: Final = 13
+BRANCH_ID_CHARS: Final = 16
+PRIMARY_START_COUNT_MAX: Final = (1 << 32) - 1
+_BRANCH_ID_PATTERN: Final = re.compile(rb"[0-9a-f]{%d}" % BRANCH_ID_CHARS)
+_BRANCH_TIP_PATTERN: Final = re.compile(
+    r"([0-9]{1,19})\.([0-9]{1,10})\.([0-9]{1,19})\.([0-9a-f]{16})"
+)
 
 #: Orders branches: the primary's config epoch, and the number of times that it has restarted.
 Term: TypeAlias = tuple[int, int]
 NO_TERM: Final[Term] = 0, 0
 
 
-class Tip(NamedTuple):
+class BranchTip(NamedTuple):
     """The last write that a copy has from one branch."""
 
     epoch: int
-    start_count: int
+    primary_start_count: int
     #: The replication offset at the end of that write. Pings don't change it.
     offset: int
     #: The start of the random replication ID under which the write was made.
-    branch: str
+    branch_id: str
 
 
 #: A copy that has never had a write has an empty history.
-History: TypeAlias = tuple[Tip, ...]
-NO_TIP: Final = Tip(0, 0, 0, "0" * BRANCH_CHARS)
+History: TypeAlias = tuple[BranchTip, ...]
+NO_TIP: Final = BranchTip(0, 0, 0, "0" * BRANCH_ID_CHARS)
 
 
-def last_tip(history: History) -> Tip:
+def last_tip(history: History) -> BranchTip:
     """Return the newest tip, or `NO_TIP` for an empty history."""
     return history[-1] if history else NO_TIP
 
 
-def covers(history: History, other: History) -> bool:
+def includes_all_writes(history: History, other: History) -> bool:
     """Return whether `history` provably includes every write of `other`."""
     last = last_tip(other)
-    return not other or any(t.branch == last.branch and t.offset >= last.offset for t in history)
+    return not other or any(
+        t.branch_id == last.branch_id and t.offset >= last.offset for t in history
+    )
 
 
 def promotion_rank(history: History) -> tuple[int, int, int]:
@@ -67,18 +72,20 @@ def promotion_rank(history: History) -> tuple[int, int, int]:
     return last_tip(history)[:3]
 
 
-def is_ahead(tip: Tip, other: Tip) -> bool:
+def is_ahead(tip: BranchTip, other: BranchTip) -> bool:
     """Return whether the copy with the newest tip `tip` outranks the one with `other`."""
     # Redis doesn't report the term of its branch, so its replicas may have guessed different ones.
-    if tip.branch == other.branch:
+    if tip.branch_id == other.branch_id:
         return tip.offset > other.offset
     return promotion_rank((tip,)) > promotion_rank((other,))
 
 
-def shared_offset(history: History, other: History) -> int:
+def common_prefix_offset(history: History, other: History) -> int:
     """Return the offset up to which two copies provably have the same writes, or 0."""
-    offsets = {tip.branch: tip.offset for tip in other}
-    shared = (min(tip.offset, offsets[tip.branch]) for tip in history if tip.branch in offsets)
+    offsets = {tip.branch_id: tip.offset for tip in other}
+    shared = (
+        min(tip.offset, offsets[tip.branch_id]) for tip in history if tip.branch_id in offsets
+    )
     return max(shared, default=0)
 
 
@@ -87,10 +94,10 @@ def with_branch(history: History, term: Term, branch: str) -> History:
 
     The oldest tip is always kept, because it shows which copies have a common origin.
     """
-    if history and history[-1].branch == branch:
-        return (*history[:-1], history[-1]._replace(offset=OPEN_OFFSET))
-    kept = history[:1] + history[1:][2 - TIPS_MAX :]
-    return (*kept, Tip(*max(term, last_tip(history)[:2]), OPEN_OFFSET, branch))
+    if history and history[-1].branch_id == branch:
+        return (*history[:-1], history[-1]._replace(offset=UNFINISHED_BRANCH_OFFSET))
+    kept = history[:1] + history[1:][2 - BRANCH_TIPS_MAX :]
+    return (*kept, BranchTip(*max(term, last_tip(history)[:2]), UNFINISHED_BRANCH_OFFSET, branch))
 
 
 def history_up_to(lineage: History, offset: int) -> History:
@@ -101,10 +108,10 @@ def history_up_to(lineage: History, offset: int) -> History:
     return lineage
 
 
-def branch_of(replication_id: bytes) -> str:
+def branch_id_of(replication_id: bytes) -> str:
     """Return the name of the branch for a replication ID, which may come from any server."""
-    found = _BRANCH.match(replication_id)
-    return found[0].decode() if found else replication_id[: BRANCH_CHARS // 2].hex()
+    found = _BRANCH_ID_PATTERN.match(replication_id)
+    return found[0].decode() if found else replication_id[: BRANCH_ID_CHARS // 2].hex()
 
 
 def encode_history(history: History) -> str:
@@ -115,13 +122,16 @@ def encode_history(history: History) -> str:
 def parse_history(text: str) -> History:
     """Decode untrusted text from `encode_history`. Raise ValueError if it is malformed."""
     history: History = ()
-    for part in text.split(",", TIPS_MAX - 1) if text else ():
-        found = _TIP.fullmatch(part)
+    for part in text.split(",", BRANCH_TIPS_MAX - 1) if text else ():
+        found = _BRANCH_TIP_PATTERN.fullmatch(part)
         if found is None:
             raise ValueError(f"not a tip: {part[:80]!a}")
-        tip = Tip(int(found[1]), int(found[2]), int(found[3]), found[4])
-        is_in_range = tip.epoch <= OPEN_OFFSET and tip.start_count <= START_COUNT_MAX
-        if not (is_in_range and last_tip(history).offset < tip.offset <= OPEN_OFFSET):
+        tip = BranchTip(int(found[1]), int(found[2]), int(found[3]), found[4])
+        is_in_range = (
+            tip.epoch <= UNFINISHED_BRANCH_OFFSET
+            and tip.primary_start_count <= PRIMARY_START_COUNT_MAX
+        )
+        if not (is_in_range and last_tip(history).offset < tip.offset <= UNFINISHED_BRANCH_OFFSET):
             raise ValueError(f"impossible tip: {part}")
         history += (tip,)
     return history

@@ -80,7 +80,7 @@ class KeySpec:
     """The description of one group of keys in a command's arguments."""
 
     flags: tuple[str, ...]
-    begin: BeginIndex | BeginKeyword | BeginUnknown
+    start_offset: BeginIndex | BeginKeyword | BeginUnknown
     find: FindRange | FindKeyNumber | FindUnknown
     notes: str = ""
     custom_finder: CustomKeyFinder | None = field(default=None, eq=False, repr=False)
@@ -90,12 +90,12 @@ class KeySpec:
         return name in self.flags or name.lower() in self.flags
 
 
-def one_key(position: int, *flags: str, notes: str = "") -> KeySpec:
+def single_key_spec(position: int, *flags: str, notes: str = "") -> KeySpec:
     """Return a spec for a single key at a fixed position."""
     return KeySpec(flags, BeginIndex(position), FindRange(0, 1, 0), notes)
 
 
-def key_range(
+def key_range_spec(
     first: int, *flags: str, last: int = -1, step: int = 1, limit: int = 0, notes: str = ""
 ) -> KeySpec:
     """Return a spec for the keys from `first` to `last`.
@@ -105,19 +105,19 @@ def key_range(
     return KeySpec(flags, BeginIndex(first), FindRange(last, step, limit), notes)
 
 
-def keynum(position: int, *flags: str, first_key: int = 1, step: int = 1) -> KeySpec:
+def keynum_spec(position: int, *flags: str, first_key: int = 1, step: int = 1) -> KeySpec:
     """Return a spec for keys that follow a key count at `position`."""
     return KeySpec(flags, BeginIndex(position), FindKeyNumber(0, first_key, step))
 
 
-def keyword_keys(
+def keyword_key_spec(
     keyword: str, start_from: int, find: FindRange | FindKeyNumber, *flags: str, notes: str = ""
 ) -> KeySpec:
     """Return a spec for keys that follow a keyword."""
     return KeySpec(flags, BeginKeyword(keyword, start_from), find, notes)
 
 
-def unknown_keys(*flags: str, notes: str = "") -> KeySpec:
+def unknown_key_spec(*flags: str, notes: str = "") -> KeySpec:
     """Return a spec for keys whose positions can't be described."""
     return KeySpec(flags, BeginUnknown(), FindUnknown(), notes)
 
@@ -129,7 +129,7 @@ def with_custom_finder(spec: KeySpec, custom_finder: CustomKeyFinder) -> KeySpec
 
 def _maybe_first_key_position(spec: KeySpec, args: Sequence[bytes]) -> int | None:
     """Return the position at which a spec's keys start, or None if it can't be found."""
-    begin = spec.begin
+    begin = spec.start_offset
     if isinstance(begin, BeginIndex):
         return begin.position
     if isinstance(begin, BeginUnknown):
@@ -214,18 +214,18 @@ def key_positions(specs: Sequence[KeySpec], args: Sequence[bytes]) -> list[tuple
     ]
 
 
-def legacy_range(specs: Sequence[KeySpec]) -> tuple[int, int, int]:
+def legacy_key_range(specs: Sequence[KeySpec]) -> tuple[int, int, int]:
     """Return the legacy (first key, last key, step) fields of COMMAND INFO.
 
     A single range is returned unchanged. With several ranges, adjacent ones with step 1 are merged,
     and the rest are omitted because three numbers can't represent them.
     """
-    if len(specs) == 1 and _is_plain_range(specs[0]):
+    if len(specs) == 1 and _is_fixed_index_range(specs[0]):
         first, last, step = _first_last_step(specs[0])
         return first, last, step
     joined: list[tuple[int, int]] = []
     for spec in specs:
-        if not _is_plain_range(spec):
+        if not _is_fixed_index_range(spec):
             continue
         first, last, step = _first_last_step(spec)
         follows = not joined or joined[-1][1] == first - 1
@@ -245,7 +245,7 @@ def key_range_for_core(specs: Sequence[KeySpec]) -> tuple[int, int, int]:
     """
     if not specs:
         return 0, 0, 1
-    begin, find = specs[0].begin, specs[0].find
+    begin, find = specs[0].start_offset, specs[0].find
     if len(specs) == 1 and begin == BeginIndex(2) and find == FindKeyNumber(0, 1, 1):
         return -2, -1, 1
     if isinstance(begin, BeginKeyword) and begin.keyword == "STREAMS":
@@ -255,12 +255,12 @@ def key_range_for_core(specs: Sequence[KeySpec]) -> tuple[int, int, int]:
         for spec in specs
     ):
         return -1, -1, 1
-    return legacy_range(specs)
+    return legacy_key_range(specs)
 
 
 def has_movable_keys(specs: Sequence[KeySpec]) -> bool:
     """Return whether clients need COMMAND GETKEYS because the legacy range misses keys."""
-    if any(spec.has_flag("INCOMPLETE") or not _is_plain_range(spec) for spec in specs):
+    if any(spec.has_flag("INCOMPLETE") or not _is_fixed_index_range(spec) for spec in specs):
         return True
     if len(specs) < 2:
         return False
@@ -269,22 +269,22 @@ def has_movable_keys(specs: Sequence[KeySpec]) -> bool:
     return has_steps or any(before[1] != after[0] - 1 for before, after in pairwise(numbers))
 
 
-def _is_plain_range(spec: KeySpec) -> bool:
-    return isinstance(spec.begin, BeginIndex) and isinstance(spec.find, FindRange)
+def _is_fixed_index_range(spec: KeySpec) -> bool:
+    return isinstance(spec.start_offset, BeginIndex) and isinstance(spec.find, FindRange)
 
 
 def _first_last_step(spec: KeySpec) -> tuple[int, int, int]:
     """Return (first key, last key, step) for a range. A negative last counts from the end."""
-    assert isinstance(spec.begin, BeginIndex)
+    assert isinstance(spec.start_offset, BeginIndex)
     assert isinstance(spec.find, FindRange)
-    first, last = spec.begin.position, spec.find.last_key
+    first, last = spec.start_offset.position, spec.find.last_key
     return first, last if last < 0 else first + last, spec.find.key_step
 
 
 def compile_key_finder(specs: Sequence[KeySpec]) -> KeyFinder:
     """Return a function that extracts a command's routing keys, optimized for common cases."""
     if len(specs) == 1:
-        simple = _maybe_simple_finder(specs[0])
+        simple = _maybe_slicing_finder(specs[0])
         if simple is not None:
             return simple
 
@@ -305,9 +305,9 @@ def compile_key_finder(specs: Sequence[KeySpec]) -> KeyFinder:
     return find_keys
 
 
-def _maybe_simple_finder(spec: KeySpec) -> KeyFinder | None:
+def _maybe_slicing_finder(spec: KeySpec) -> KeyFinder | None:
     """Return a finder that just slices the arguments, or None if that isn't sufficient."""
-    if spec.custom_finder is not None or not _is_plain_range(spec):
+    if spec.custom_finder is not None or not _is_fixed_index_range(spec):
         return None
     assert isinstance(spec.find, FindRange)
     if spec.find.limit:

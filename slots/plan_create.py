@@ -46,7 +46,7 @@ class CreatePlan:
     primaries: tuple[PlannedPrimary, ...]
     replicas: tuple[PlannedReplica, ...]
     #: The placement penalty. 0 means that no two nodes of a shard share a zone or machine.
-    score: int
+    placement_penalty: int
 
 
 def slot_ranges(primary_count: int) -> list[tuple[int, int]]:
@@ -85,8 +85,8 @@ def plan_create(
             f"with {replicas_per_primary} replicas"
         )
     nodes = [_Node(each, location_of(each)) for each in addresses]
-    mixed = _interleave_by(nodes, lambda node: node.place.machine)
-    mixed = _interleave_by(mixed, lambda node: node.place.zone)
+    mixed = _interleave_by(nodes, lambda node: node.location.machine)
+    mixed = _interleave_by(mixed, lambda node: node.location.zone)
     primaries, rest = mixed[:primary_count], mixed[primary_count:]
     shards = _attach_replicas(primaries, rest, replicas_per_primary)
     _spread_replicas(shards)
@@ -105,11 +105,13 @@ def plan_create(
 @frozen
 class _Node:
     address: Address
-    place: Location
+    location: Location
 
 
 def _placement_penalty(shard: Sequence[_Node]) -> int:
-    return sum(colocation_penalty(one.place, other.place) for one, other in combinations(shard, 2))
+    return sum(
+        colocation_penalty(one.location, other.location) for one, other in combinations(shard, 2)
+    )
 
 
 def _interleave_by(nodes: Sequence[_Node], key: Callable[[_Node], str]) -> list[_Node]:
@@ -129,17 +131,17 @@ def _attach_replicas(
     free = [*free_nodes[1:], *free_nodes[:1]]
     for shard in shards:
         for _ in range(replicas_per_primary):
-            shard.append(_pop_uncrowded_node(free, shard))
+            shard.append(_pop_non_colocated_node(free, shard))
     while free:
         for shard in shards[: len(free)]:
-            shard.append(_pop_uncrowded_node(free, shard))
+            shard.append(_pop_non_colocated_node(free, shard))
     return shards
 
 
-def _pop_uncrowded_node(free: list[_Node], shard: Sequence[_Node]) -> _Node:
-    locations = [node.place for node in shard]
+def _pop_non_colocated_node(free: list[_Node], shard: Sequence[_Node]) -> _Node:
+    locations = [node.location for node in shard]
     apart = (
-        index for index, node in enumerate(free) if not placement_penalty(node.place, locations)
+        index for index, node in enumerate(free) if not placement_penalty(node.location, locations)
     )
     return free.pop(next(apart, 0))
 
@@ -163,7 +165,7 @@ def _spread_replicas(shards: Sequence[list[_Node]]) -> None:
 def _try_improving_swap(shard: list[_Node], other: list[_Node]) -> bool:
     for mine, theirs in product(range(1, len(shard)), range(1, len(other))):
         own, foreign = shard[mine], other[theirs]
-        if other is shard or own.place == foreign.place:
+        if other is shard or own.location == foreign.location:
             continue
         before = _placement_penalty(shard) + _placement_penalty(other)
         shard[mine], other[theirs] = foreign, own

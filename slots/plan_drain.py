@@ -6,12 +6,12 @@ between the other nodes. If a plan is interrupted, planning again yields the rem
 
 from collections.abc import Sequence
 
-from .plan_moves import PlanError, Primary, SlotMove, by_node_id
+from .plan_moves import PlanError, Primary, SlotMove, index_primaries_by_id
 
 
 def plan_drain(primaries: Sequence[Primary], source_id: str) -> list[SlotMove]:
     """Return the moves that distribute all of the source's slots."""
-    known = by_node_id(primaries)
+    known = index_primaries_by_id(primaries)
     if source_id not in known:
         raise PlanError(f"{source_id} is not known or not a primary")
     slots = list(known[source_id].slots)

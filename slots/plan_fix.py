@@ -43,7 +43,7 @@ class NodeView:
     is_replica: bool = False
     is_reachable: bool = True
     #: The node's view of each owner's slots, or None if it wasn't queried.
-    owners: Mapping[str, SlotSet] | None = None
+    slots_by_owner: Mapping[str, SlotSet] | None = None
 
 
 class SlotProblem(Enum):
@@ -77,7 +77,7 @@ class SetSlotOwner:
     node_id: str
     slot: int
     owner_id: str
-    drops_claim: bool
+    needs_delslots: bool
     reason: str
 
 
@@ -113,7 +113,7 @@ class FinishMigration:
 
 
 @frozen
-class CloseSlot:
+class SetSlotStable:
     """Run SETSLOT STABLE on a node."""
 
     node_id: str
@@ -121,7 +121,9 @@ class CloseSlot:
     reason: str
 
 
-RepairAction = TakeSlot | SetSlotOwner | SetSlotImporting | MoveKeys | FinishMigration | CloseSlot
+RepairAction = (
+    TakeSlot | SetSlotOwner | SetSlotImporting | MoveKeys | FinishMigration | SetSlotStable
+)
 
 
 @frozen
@@ -129,7 +131,7 @@ class SlotRepair:
     """The diagnosis and the ordered repair actions for one slot."""
 
     slot: int
-    case: SlotProblem
+    problem: SlotProblem
     owner_id: str
     actions: tuple[RepairAction, ...]
 
@@ -146,7 +148,7 @@ class FixPlan:
     """The repairs for open slots, uncovered slots and disputed slots, in that order."""
 
     repairs: tuple[SlotRepair, ...] = ()
-    refusal: NoRepairReason | None = None
+    no_repair_reason: NoRepairReason | None = None
 
     def actions(self) -> list[RepairAction]:
         """Return all actions in execution order."""
@@ -163,10 +165,10 @@ def find_ownership_disagreements(views: Iterable[NodeView]) -> dict[str, SlotSet
     truth = {owner: table.slots_of(owner) for owner in table.owners()}
     found = {}
     for view in views:
-        if view.owners is not None:
+        if view.slots_by_owner is not None:
             wrong = SlotSet()
-            for owner in truth.keys() | view.owners.keys():
-                wrong |= truth.get(owner, SlotSet()) ^ view.owners.get(owner, SlotSet())
+            for owner in truth.keys() | view.slots_by_owner.keys():
+                wrong |= truth.get(owner, SlotSet()) ^ view.slots_by_owner.get(owner, SlotSet())
             if wrong:
                 found[view.node_id] = wrong
     return found
@@ -182,18 +184,18 @@ def plan_fix(
     all_primaries = [view for view in views if not view.is_replica]
     primaries = [view for view in all_primaries if view.is_reachable]
     if not primaries:
-        return FixPlan(refusal=NoRepairReason.NO_PRIMARY)
+        return FixPlan(no_repair_reason=NoRepairReason.NO_PRIMARY)
     diagnosis = _Diagnosis.of(primaries, search_several_owners)
     if not diagnosis.all_slots():
         return FixPlan()
     if len(primaries) < len(all_primaries) and not with_unreachable_primaries:
-        return FixPlan(refusal=NoRepairReason.UNREACHABLE_PRIMARIES)
+        return FixPlan(no_repair_reason=NoRepairReason.UNREACHABLE_PRIMARIES)
     slot_counts = {view.node_id: len(view.slots) for view in primaries}
     repairs = []
     for slot in diagnosis.open_slots:
         repairs.append(_SlotRepairBuilder.of(slot, primaries).repair_open())
-    repairs += _cover_unassigned_slots(diagnosis.uncovered, primaries, slot_counts)
-    for slot in diagnosis.disputed:
+    repairs += _cover_unassigned_slots(diagnosis.uncovered_slots, primaries, slot_counts)
+    for slot in diagnosis.multi_owner_slots:
         repairs.append(_SlotRepairBuilder.of(slot, primaries).repair_disputed())
     return FixPlan(tuple(repairs))
 
@@ -206,14 +208,14 @@ def _cover_unassigned_slots(
     for slot in slots:
         repair = _SlotRepairBuilder.of(slot, primaries).repair_uncovered(slot_counts)
         slot_counts[repair.owner_id] += 1
-        if repair.case is SlotProblem.UNCOVERED_WITHOUT_KEYS:
+        if repair.problem is SlotProblem.UNCOVERED_WITHOUT_KEYS:
             empty.append(repair)
             owner_ids.append(repair.owner_id)
         else:
             repairs.append(repair)
     for repair, owner_id in zip(empty, sorted(owner_ids), strict=True):
-        take = TakeSlot(owner_id, repair.slot, repair.case.value)
-        repairs.append(SlotRepair(repair.slot, repair.case, owner_id, (take,)))
+        take = TakeSlot(owner_id, repair.slot, repair.problem.value)
+        repairs.append(SlotRepair(repair.slot, repair.problem, owner_id, (take,)))
     return repairs
 
 
@@ -222,8 +224,8 @@ class _Diagnosis:
     """The slots that need repair, grouped by problem."""
 
     open_slots: SlotSet
-    uncovered: SlotSet
-    disputed: SlotSet
+    uncovered_slots: SlotSet
+    multi_owner_slots: SlotSet
 
     @classmethod
     def of(cls, primaries: Sequence[NodeView], search_several_owners: bool) -> "_Diagnosis":
@@ -245,7 +247,7 @@ class _Diagnosis:
 
     def all_slots(self) -> SlotSet:
         """Return all slots that need repair."""
-        return self.open_slots | self.uncovered | self.disputed
+        return self.open_slots | self.uncovered_slots | self.multi_owner_slots
 
 
 @define
@@ -289,7 +291,7 @@ class _SlotRepairBuilder:
                 MoveKeys(node.node_id, owner.node_id, slot, key_count, reason),
             )
         if key_count or is_marked:
-            self.actions.append(CloseSlot(node.node_id, slot, reason))
+            self.actions.append(SetSlotStable(node.node_id, slot, reason))
 
     def _announce_owner(self, node: NodeView, owner: NodeView, reason: str) -> None:
         # An owner that has keys rejects SETSLOT NODE, so its claim must be dropped first.
@@ -361,7 +363,7 @@ class _SlotRepairBuilder:
         for node in involved:
             self._move_keys_to_owner(node, owner, case.value)
         if owner in marked:
-            self.actions.append(CloseSlot(owner.node_id, slot, case.value))
+            self.actions.append(SetSlotStable(owner.node_id, slot, case.value))
         self._announce_owner_to_others(owner, (), case.value)
         return self._build_repair(case, owner)
 
@@ -377,7 +379,7 @@ class _SlotRepairBuilder:
     def _repair_open_without_owner(
         self, owner: NodeView, claimants: Sequence[NodeView]
     ) -> SlotRepair:
-        case = SlotProblem.SEVERAL_OWNERS if claimants else self._uncovered_case()
+        case = SlotProblem.SEVERAL_OWNERS if claimants else self._classify_uncovered_slot()
         self.actions.append(TakeSlot(owner.node_id, self.slot, case.value))
         marked = [
             node
@@ -390,7 +392,7 @@ class _SlotRepairBuilder:
         self._announce_owner_to_others(owner, involved, case.value)
         return self._build_repair(case, owner)
 
-    def _uncovered_case(self) -> SlotProblem:
+    def _classify_uncovered_slot(self) -> SlotProblem:
         holder_count = sum(bool(self._key_count(node)) for node in self.nodes)
         if not holder_count:
             return SlotProblem.UNCOVERED_WITHOUT_KEYS
@@ -422,5 +424,5 @@ class _SlotRepairBuilder:
             ):
                 self._move_keys_to_owner(node, final_owner, case.value)
         if target is None:
-            self.actions.append(CloseSlot(owner.node_id, slot, case.value))
+            self.actions.append(SetSlotStable(owner.node_id, slot, case.value))
         return self._build_repair(case, final_owner)

@@ -34,7 +34,7 @@ class SlotMove:
     target_id: str
 
 
-def by_node_id(primaries: Sequence[Primary]) -> dict[str, Primary]:
+def index_primaries_by_id(primaries: Sequence[Primary]) -> dict[str, Primary]:
     """Return the primaries by ID. Raise PlanError if an ID or slot appears twice."""
     found: dict[str, Primary] = {}
     seen = SlotSet()

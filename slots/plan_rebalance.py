@@ -16,7 +16,7 @@ from attrs import define, field, frozen
 
 from .arithmetic import to_float32
 from .hashing import SLOT_COUNT
-from .plan_moves import PlanError, Primary, SlotMove, by_node_id, pick_slots
+from .plan_moves import PlanError, Primary, SlotMove, index_primaries_by_id, pick_slots
 from .slotset import SlotSet
 
 DEFAULT_THRESHOLD_PERCENT: Final = 2.0
@@ -36,7 +36,7 @@ class RebalancePlan:
     """The moves to perform. If there are none, the cluster is sufficiently balanced."""
 
     #: Each participating node's surplus (or deficit, if negative) before the moves.
-    excess: Mapping[str, float]
+    surplus_by_node: Mapping[str, float]
     transfers: tuple[Transfer, ...] = ()
     moves: tuple[SlotMove, ...] = ()
 
@@ -47,7 +47,7 @@ class _NodeSlotBalance:
 
     node_id: str
     slots: SlotSet
-    balance: int
+    surplus_slots: int
 
 
 def plan_rebalance(
@@ -77,11 +77,11 @@ def plan_rebalance(
             is_needed |= difference_percent > threshold_percent
         else:
             is_needed |= expected > 1
-    excess = {account.node_id: float(account.balance) for account in accounts}
+    excess = {account.node_id: float(account.surplus_slots) for account in accounts}
     if not is_needed:
         return RebalancePlan(excess)
     _distribute_rounding_remainder(accounts)
-    accounts.sort(key=lambda account: account.balance)
+    accounts.sort(key=lambda account: account.surplus_slots)
     transfers, moves = _move_surplus_to_deficit(accounts, transfers_max)
     return RebalancePlan(excess, tuple(transfers), tuple(moves))
 
@@ -90,7 +90,7 @@ def _participant_weights(
     primaries: Sequence[Primary], weights: Mapping[str, float], use_empty_primaries: bool
 ) -> dict[str, float]:
     """Return the weights of the participating nodes, in their original order."""
-    known = by_node_id(primaries)
+    known = index_primaries_by_id(primaries)
     for node_id, weight in weights.items():
         if node_id not in known:
             raise PlanError(f"no such primary node: {node_id}")
@@ -108,12 +108,12 @@ def _participant_weights(
 
 def _distribute_rounding_remainder(accounts: Sequence[_NodeSlotBalance]) -> None:
     """Distribute the slots left over from rounding down, so that the balances sum to 0."""
-    surplus = sum(account.balance for account in accounts)
-    takers = [account for account in accounts if account.balance <= 0] or accounts
+    surplus = sum(account.surplus_slots for account in accounts)
+    takers = [account for account in accounts if account.surplus_slots <= 0] or accounts
     while surplus > 0:
         for account in takers:
             if surplus > 0:
-                account.balance -= 1
+                account.surplus_slots -= 1
                 surplus -= 1
 
 
@@ -126,17 +126,17 @@ def _move_surplus_to_deficit(
     low, high = 0, len(ordered) - 1
     while low < high and len(transfers) < limit:
         target, source = ordered[low], ordered[high]
-        count = min(-target.balance, source.balance)
+        count = min(-target.surplus_slots, source.surplus_slots)
         if count > 0:
             picked = pick_slots([Primary(source.node_id, source.slots)], count)
             source.slots -= SlotSet.of(slot for slot, _ in picked)
             transfers.append(Transfer(source.node_id, target.node_id, count))
             moves += [SlotMove(slot, source.node_id, target.node_id) for slot, _ in picked]
-            target.balance += count
-            source.balance -= count
-        if target.balance >= 0:
+            target.surplus_slots += count
+            source.surplus_slots -= count
+        if target.surplus_slots >= 0:
             low += 1
-        if source.balance <= 0:
+        if source.surplus_slots <= 0:
             high -= 1
     return transfers, moves
 
@@ -146,14 +146,14 @@ class _NodeLoad:
     """A node's running state while balancing by load."""
 
     node_id: str
-    excess: float
+    surplus_load: float
     threshold: float
     #: (load, slot) pairs, lightest first. Slots without load are never moved.
-    slots: list[tuple[float, int]] = field(factory=list)
+    slot_loads: list[tuple[float, int]] = field(factory=list)
 
     @property
     def is_beyond_threshold(self) -> bool:
-        return abs(self.excess) > self.threshold
+        return abs(self.surplus_load) > self.threshold
 
 
 def plan_rebalance_by_load(
@@ -175,14 +175,14 @@ def plan_rebalance_by_load(
         if primary.node_id in weight_of:
             loads = [(load_of_slot.get(slot, 0), slot) for slot in primary.slots]
             node = _NodeLoad(primary.node_id, 0, 0, sorted(pair for pair in loads if pair[0] > 0))
-            node.excess = sum(load for load, _ in node.slots)
-            total += node.excess
+            node.surplus_load = sum(load for load, _ in node.slot_loads)
+            total += node.surplus_load
             nodes.append(node)
     for node in nodes:
         expected = total * weight_of[node.node_id] / total_weight
-        node.excess -= expected
+        node.surplus_load -= expected
         node.threshold = expected * threshold_percent / 100
-    excess = {node.node_id: node.excess for node in nodes}
+    excess = {node.node_id: node.surplus_load for node in nodes}
     moves = _plan_load_moves(nodes, {slot: p.node_id for p in primaries for slot in p.slots})
     return RebalancePlan(excess, tuple(_transfers_of(moves)), tuple(moves))
 
@@ -194,16 +194,16 @@ def _plan_load_moves(nodes: Sequence[_NodeLoad], owner_of: Mapping[int, str]) ->
     """
     new_owner: dict[int, str] = {}
     while any(node.is_beyond_threshold for node in nodes):
-        source = max(nodes, key=lambda node: node.excess)
-        target = min(nodes, key=lambda node: node.excess)
+        source = max(nodes, key=lambda node: node.surplus_load)
+        target = min(nodes, key=lambda node: node.surplus_load)
         picked = _maybe_pick_slot(source, target)
         if picked is None:
             break
         load, slot = picked
-        source.slots.remove(picked)
-        insort(target.slots, picked)
-        source.excess -= load
-        target.excess += load
+        source.slot_loads.remove(picked)
+        insort(target.slot_loads, picked)
+        source.surplus_load -= load
+        target.surplus_load += load
         new_owner[slot] = target.node_id
     return [
         SlotMove(slot, owner_of[slot], node_id)
@@ -214,15 +214,15 @@ def _plan_load_moves(nodes: Sequence[_NodeLoad], owner_of: Mapping[int, str]) ->
 
 def _maybe_pick_slot(source: _NodeLoad, target: _NodeLoad) -> tuple[float, int] | None:
     """Return the heaviest slot that doesn't overshoot, or else one that still helps."""
-    capacity = min(source.excess, -target.excess)
-    index = bisect_right(source.slots, capacity, key=lambda pair: pair[0])
+    capacity = min(source.surplus_load, -target.surplus_load)
+    index = bisect_right(source.slot_loads, capacity, key=lambda pair: pair[0])
     if index:
-        return source.slots[index - 1]
+        return source.slot_loads[index - 1]
     # Moving up to this much reduces the sum of squared differences. The margin prevents rounding
     # errors from moving a slot back and forth.
-    useful_load_max = (source.excess - target.excess) * (1 - 1e-9)
-    if source.slots and source.slots[0][0] < useful_load_max:
-        return source.slots[0]
+    useful_load_max = (source.surplus_load - target.surplus_load) * (1 - 1e-9)
+    if source.slot_loads and source.slot_loads[0][0] < useful_load_max:
+        return source.slot_loads[0]
     return None
 
 

@@ -7,7 +7,7 @@ to resume it.
 
 from collections.abc import Sequence
 
-from .plan_moves import PlanError, Primary, SlotMove, by_node_id, pick_slots
+from .plan_moves import PlanError, Primary, SlotMove, index_primaries_by_id, pick_slots
 from .slotset import SlotSet
 
 
@@ -21,7 +21,7 @@ def plan_reshard(
 
     If `source_ids` is None, the slots are taken from all other primaries.
     """
-    known = by_node_id(primaries)
+    known = index_primaries_by_id(primaries)
     _require(known.keys() >= {target_id}, f"{target_id} is not known or not a primary")
     if source_ids is None:
         sources = [primary for primary in primaries if primary.node_id != target_id]
@@ -40,7 +40,7 @@ def plan_reshard_slots(
     primaries: Sequence[Primary], target_id: str, slots: SlotSet
 ) -> list[SlotMove]:
     """Return the moves that give the target these slots, skipping any it already owns."""
-    known = by_node_id(primaries)
+    known = index_primaries_by_id(primaries)
     _require(target_id in known, f"{target_id} is not known or not a primary")
     owner_of = {slot: primary.node_id for primary in primaries for slot in primary.slots & slots}
     missing = slots - SlotSet.of(owner_of)

@@ -65,7 +65,7 @@ class Ring:
         """Return the server that owns a key."""
         return self._servers[bisect(self._points, _hash(key)) % len(self._servers)]
 
-    def order(self, key: bytes) -> Iterator[str]:
+    def servers_by_preference(self, key: bytes) -> Iterator[str]:
         """Yield all servers in order of preference for a key, starting with its owner.
 
         Use this to choose replicas, or to skip servers that are full.
@@ -88,7 +88,7 @@ class Rendezvous:
         """Return the server that owns a key."""
         return max(self._scores(key))[1]
 
-    def order(self, key: bytes) -> Iterator[str]:
+    def servers_by_preference(self, key: bytes) -> Iterator[str]:
         """Yield all servers in order of preference for a key, starting with its owner."""
         yield from (server for _, server in sorted(self._scores(key), reverse=True))
 

@@ -41,7 +41,7 @@ class DownReason(Enum):
 
 
 @frozen
-class Serve:
+class ServeLocally:
     """Serve the command on this node. `slot` is None if the command has no keys."""
 
     slot: int | None
@@ -80,9 +80,9 @@ class ClusterDown:
     reason: DownReason
 
 
-RoutingDecision = Serve | Moved | Ask | TryAgain | CrossSlot | ClusterDown
+RoutingDecision = ServeLocally | Moved | Ask | TryAgain | CrossSlot | ClusterDown
 
-_SERVE_WITHOUT_KEYS: Final = Serve(None)
+_SERVE_WITHOUT_KEYS: Final = ServeLocally(None)
 _TRY_AGAIN: Final = TryAgain()
 _CROSS_SLOT: Final = CrossSlot()
 
@@ -94,7 +94,7 @@ class RoutingRequest:
     keys: Sequence[bytes]
     is_write: bool = False
     #: EXEC itself writes nothing, but one of the queued commands does.
-    is_queued_write: bool = False
+    has_queued_write: bool = False
     #: SPUBLISH, SSUBSCRIBE, SUNSUBSCRIBE: channels are routed, but need not exist.
     is_pubsub_shard: bool = False
     is_migrate: bool = False
@@ -154,11 +154,11 @@ def route(
     if open_slot is not None:
         return open_slot
     if owner == view.my_id:
-        return Serve(slot)
+        return ServeLocally(slot)
     may_read_here = is_readonly or request.is_pubsub_shard
-    writes = request.is_write or request.is_queued_write
+    writes = request.is_write or request.has_queued_write
     if may_read_here and not writes and owner == view.primary_id:
-        return Serve(slot)
+        return ServeLocally(slot)
     return Moved(slot, owner)
 
 
@@ -216,7 +216,7 @@ def _maybe_route_open_slot(
     if target is None and slot not in view.table.importing:
         return None
     if request.is_migrate and not view.is_replica:
-        return Serve(slot)
+        return ServeLocally(slot)
     if request.spans_databases and (target is not None or is_asking):
         return _TRY_AGAIN
     missing_count = 0
@@ -230,7 +230,7 @@ def _maybe_route_open_slot(
     if not (is_asking or request.implies_asking):
         return None
     has_several_keys = any(key != request.keys[0] for key in request.keys)
-    return _TRY_AGAIN if has_several_keys and missing_count else Serve(slot)
+    return _TRY_AGAIN if has_several_keys and missing_count else ServeLocally(slot)
 
 
 def route_blocked_client(

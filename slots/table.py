@@ -64,11 +64,11 @@ class SlotTable:
         """Return the IDs of all nodes that own at least one slot."""
         return {owner for owner in self._owners if owner is not None}
 
-    def is_open(self, slot: int) -> bool:
+    def is_migrating_or_importing(self, slot: int) -> bool:
         """Return whether the slot is migrating or importing."""
         return slot in self.migrating or slot in self.importing
 
-    def close(self, slot: int) -> None:
+    def clear_migration_state(self, slot: int) -> None:
         """Clear a slot's migrating and importing states."""
         self.migrating.pop(slot, None)
         self.importing.pop(slot, None)

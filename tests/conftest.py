@@ -17,7 +17,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from clustrio.node.core import IS_COMPILED
-from clustrio.node.runtime.clients.containment import FATAL_BUGS_VARIABLE
+from clustrio.node.runtime.clients.containment import FATAL_BUGS_ENV_VAR
 from clustrio.tools.local.server_process import CLUSTRIO, fast_launchers
 
 from .support.compressing import ForcedCompressionPatch
@@ -118,7 +118,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if IS_LINUX:
         fast_launchers[CLUSTRIO] = fork_server
     # A node that recovered from internal errors would hide them from the tests.
-    os.environ[FATAL_BUGS_VARIABLE] = "1"
+    os.environ[FATAL_BUGS_ENV_VAR] = "1"
     # There are many tests, and each in-memory node has tens of thousands of dicts. With the default
     # thresholds, garbage collection takes a third of the run time.
     gc.set_threshold(200_000, 20, 100)

@@ -29,7 +29,7 @@ class Subcommand:
     module: str
     summary: str
     #: Prepended to the user's arguments, so that several subcommands can share a module.
-    words: tuple[str, ...] = ()
+    prefix_args: tuple[str, ...] = ()
 
 
 _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
@@ -120,7 +120,7 @@ def help_text() -> str:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the `clustrio` command and return its exit code."""
     args = list(sys.argv[1:] if arguments is None else arguments)
-    terminal.prepare_streams()
+    terminal.normalize_standard_streams()
     try:
         try:
             return _dispatch(args)
@@ -131,7 +131,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
     except BrokenPipeError:
-        terminal.discard_output()
+        terminal.redirect_stdout_to_null()
         return 1
     except (OSError, UnsupportedError) as failure:
         from .common.parsing import format_os_error
@@ -162,7 +162,7 @@ def _dispatch(args: Sequence[str]) -> int:
         print(f"clustrio: unknown subcommand {first!r}.{hint}", file=sys.stderr)
         return EXIT_USAGE
     module = import_module(subcommand.module, __package__)
-    code: int = module.main([*subcommand.words, *rest])
+    code: int = module.main([*subcommand.prefix_args, *rest])
     return code
 
 

@@ -66,7 +66,7 @@ def all_parsers() -> Iterator[tuple[str, str, argparse.ArgumentParser]]:
             for inner, subcommand in admin.SUBCOMMANDS.items():
                 yield f"{name} {inner}", subcommand.summary, admin.make_subcommand_parser(inner)
         else:
-            yield from _walk_parsers(name, each.summary, module.make_parser(*each.words))
+            yield from _walk_parsers(name, each.summary, module.make_parser(*each.prefix_args))
 
 
 def _walk_parsers(

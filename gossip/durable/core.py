@@ -5,16 +5,16 @@ returned `Outputs` before doing anything else. The caller writes the log, and mu
 
 * `on_log_appended`, before sending or acknowledging new entries.
 * `on_log_written`, once they are written to the file (and synced, if `requires_fsync` is set).
-* `detach`, when the replication link is lost.
-* `replace`, when a full sync has replaced the log.
+* `on_replication_link_lost`, when the replication link is lost.
+* `on_log_replaced`, when a full sync has replaced the log.
 
 `now` is monotonic time in milliseconds, including time during which the machine is suspended. Read
 it *after* receiving the event. Otherwise, a process that is paused in between would measure a
 promise or its lease from before the pause. T denotes the timeout, `timeout_ms`.
 
-Requests execute immediately, but each reply is held until `committed` covers the last write that it
-exposes. Without a lease, `committed` must also cover an entry written after the request, which can
-only commit if no other node has been elected. Servers implement this in
+Requests execute immediately, but each reply is held until `commit_offset` covers the last write
+that it exposes. Without a lease, `commit_offset` must also cover an entry written after the
+request, which can only commit if no other node has been elected. Servers implement this in
 `node/core/loop/held_replies.py`.
 """
 
@@ -31,7 +31,7 @@ from . import (
     voting,
     witness,
 )
-from .records import ConfigEntry, History
+from .records import ConfigEntry, ConfigHistory
 from .state import HardState, MemberState, Role
 from .turn import MemberTurn, Outputs, SlotImports
 
@@ -49,7 +49,7 @@ class Member:
         now: int,
         *,
         hard_state: HardState,
-        history: History,
+        history: ConfigHistory,
         end: int,
         may_have_lost_tail: bool = False,
     ) -> None:
@@ -61,21 +61,21 @@ class Member:
             node_id,
             shard_id,
             timeout_ms,
-            promised=hard_state.promised,
-            is_incomplete=hard_state.is_incomplete
+            promised_term=hard_state.promised_term,
+            is_log_incomplete=hard_state.is_log_incomplete
             or (may_have_lost_tail and not hard_state.requires_fsync),
             requires_fsync=hard_state.requires_fsync,
-            promise_ms=max(hard_state.promise_ms, timeout_ms),
-            history=history,
-            end=end,
-            written=end,
+            max_promise_ms=max(hard_state.max_promise_ms, timeout_ms),
+            config_history=history,
+            log_end=end,
+            written_offset=end,
             started_at=now,
-            term=hard_state.promised,
+            term=hard_state.promised_term,
         )
-        if self.state.position < hard_state.position:
-            self.state.is_incomplete = True
+        if self.state.log_position < hard_state.min_log_position:
+            self.state.is_log_incomplete = True
         # The member may have promised not to vote just before the restart.
-        self.state.bound_until = now + hard_state.promise_ms
+        self.state.promise_expires_at = now + hard_state.max_promise_ms
         self._reusable_turn = MemberTurn(self.state, now, rng, imports)
 
     # --- events -----------------------------------------------------------------------------------
@@ -84,21 +84,24 @@ class Member:
         """Persist the state determined at startup. Call this once, before anything else."""
         turn = self._start_turn(now)
         turn.must_save = True
-        return turn.outputs()
+        return turn.take_outputs()
 
     def step(self, sender: NodeId, message: messages.Message, now: int) -> Outputs:
         """Handle a message."""
         turn = self._start_turn(now)
         dispatch_message(turn, sender, message)
-        return turn.outputs()
+        return turn.take_outputs()
 
     def tick(self, now: int) -> Outputs:
         """Advance the timers; call this every 100 ms, and every T/16 if that is shorter."""
         turn = self._start_turn(now)
         state = turn.state
-        if state.promise_ms > state.timeout_ms and now - state.started_at > state.promise_ms:
+        if (
+            state.max_promise_ms > state.timeout_ms
+            and now - state.started_at > state.max_promise_ms
+        ):
             # Promises made under a previous, longer timeout have expired.
-            state.promise_ms, turn.must_save = state.timeout_ms, True
+            state.max_promise_ms, turn.must_save = state.timeout_ms, True
         if state.role is Role.PRIMARY:
             leader.on_tick(turn)
         else:
@@ -108,7 +111,7 @@ class Member:
             witness.on_tick(turn)
             handover.on_tick(turn)
             slot_conflicts.on_tick(turn)
-        return turn.outputs()
+        return turn.take_outputs()
 
     def on_log_appended(
         self, end: int, config_entries: tuple[ConfigEntry, ...], now: int
@@ -116,34 +119,34 @@ class Member:
         """Record that the log has grown to `end`, and add any new shard records."""
         turn = self._start_turn(now)
         state, primary_state = turn.state, turn.state.primary_state
-        state.end = end
+        state.log_end = end
         if config_entries:
-            state.history += config_entries
+            state.config_history += config_entries
         if primary_state is not None:
-            if primary_state.opened_at is None and config_entries:
-                primary_state.opened_at = config_entries[0].end
+            if primary_state.term_start_offset is None and config_entries:
+                primary_state.term_start_offset = config_entries[0].end_offset
                 leader.send_heartbeats(turn)
             for progress in primary_state.followers.values():
-                leader.await_next_ack(turn, progress)
+                leader.start_ack_wait(turn, progress)
             if config_entries:
                 # The membership may have changed.
                 leader.update_commit_and_lease(turn)
             elif primary_state.commit_pending_since is None:
                 primary_state.commit_pending_since = now
-        return turn.outputs()
+        return turn.take_outputs()
 
     def on_log_written(self, offset: int, now: int) -> Outputs:
         """Record that the log has been written to the file up to `offset`."""
         turn = self._start_turn(now)
         state = turn.state
-        state.written = offset
+        state.written_offset = offset
         if state.role is Role.PRIMARY:
             leader.advance_commit(turn)
         else:
-            follower.acknowledge(turn)
-        return turn.outputs()
+            follower.acknowledge_written_offset(turn)
+        return turn.take_outputs()
 
-    def detach(self) -> None:
+    def on_replication_link_lost(self) -> None:
         """Record that the replication link to the primary was lost."""
         self.state.detach()
 
@@ -153,11 +156,11 @@ class Member:
 
     def on_replication_traffic(self, now: int) -> None:
         """Record activity on the replication link, even if only part of a write arrived."""
-        follower.on_traffic(self._start_turn(now))
+        follower.on_replication_traffic(self._start_turn(now))
 
-    def set_disk_writable(self, *, can_write: bool) -> None:
+    def set_disk_writable(self, *, is_writable: bool) -> None:
         """Record whether the disk is writable. If not, a primary hands over to a replica."""
-        self.state.can_write = can_write
+        self.state.is_disk_writable = is_writable
 
     def request_full_sync(self, now: int) -> Outputs:
         """Request a full sync because the log can't be truncated where it diverges.
@@ -168,10 +171,10 @@ class Member:
         """
         turn = self._start_turn(now)
         follower.request_replication(turn, copies_all=True)
-        return turn.outputs()
+        return turn.take_outputs()
 
     def begin_reload(self) -> None:
-        """Record that the data in memory won't match the log until `replace`.
+        """Record that the data in memory won't match the log until `on_log_replaced`.
 
         The member can't be elected in the meantime, but it still votes, and a restart loads the old
         log. Otherwise, a shard whose primary crashes during a full sync could never elect one.
@@ -180,49 +183,49 @@ class Member:
         # Otherwise, a late reply to its pre-vote could still get it elected.
         self.state.votes.clear()
 
-    def replace(self, end: int, history: History, now: int) -> Outputs:
+    def on_log_replaced(self, end: int, history: ConfigHistory, now: int) -> Outputs:
         """Record that a full sync has replaced the log and has been written to the file."""
         turn = self._start_turn(now)
         state = turn.state
-        state.history, state.end, state.written = history, end, end
-        state.is_attached, state.copies_all, turn.must_save = True, False, True
+        state.config_history, state.log_end, state.written_offset = history, end, end
+        state.is_attached, state.is_in_full_sync, turn.must_save = True, False, True
         state.is_reloading = False
-        follower.acknowledge(turn)
-        return turn.outputs()
+        follower.acknowledge_written_offset(turn)
+        return turn.take_outputs()
 
-    def configure(self, timeout_ms: int, now: int) -> Outputs:
+    def set_timeout(self, timeout_ms: int, now: int) -> Outputs:
         """Change the timeout T."""
         turn = self._start_turn(now)
         state = turn.state
         state.timeout_ms, state.started_at = timeout_ms, now
-        state.promise_ms, turn.must_save = max(state.promise_ms, timeout_ms), True
-        return turn.outputs()
+        state.max_promise_ms, turn.must_save = max(state.max_promise_ms, timeout_ms), True
+        return turn.take_outputs()
 
-    def mark_incomplete(self, now: int) -> Outputs:
+    def mark_log_incomplete(self, now: int) -> Outputs:
         """Stop voting and acknowledging writes until this member has caught up.
 
         Call this before replacing the file with an older log. Otherwise, a crash could leave the
         data loss undetected.
         """
         turn = self._start_turn(now)
-        turn.state.is_incomplete, turn.must_save = True, True
+        turn.state.is_log_incomplete, turn.must_save = True, True
         turn.state.votes.clear()
-        return turn.outputs()
+        return turn.take_outputs()
 
     def check_slot_conflict(self, node_id: NodeId, now: int) -> Outputs:
         """Check for a conflict with another shard's node that claims our slots on the bus."""
         turn = self._start_turn(now)
         slot_conflicts.send_slot_claim(turn, node_id)
-        return turn.outputs()
+        return turn.take_outputs()
 
-    def name(self, node_id: NodeId, shard_id: str) -> None:
+    def set_node_and_shard_id(self, node_id: NodeId, shard_id: str) -> None:
         """Set the node ID and the shard ID."""
         self.state.node_id, self.state.shard_id = node_id, shard_id
 
     def reset_term(self, promised_term: int) -> None:
         """Reset the term before joining a shard, as a foreign term could depose its primary."""
         assert not self.state.shard_id
-        self.state.promised = self.state.term = promised_term
+        self.state.promised_term = self.state.term = promised_term
 
     # --- operator actions -------------------------------------------------------------------------
 
@@ -235,25 +238,27 @@ class Member:
         if self.state.primary_state is not None:
             self.state.primary_state.learners.add(node_id)
 
-    def apply_change(
+    def apply_config_change(
         self, change: membership_changes.ShardChange, now: int
     ) -> tuple[str | None, Outputs]:
         """Apply a configuration change. Return the error (or None) and the outputs."""
         turn = self._start_turn(now)
-        return membership_changes.try_apply_change(turn, change), turn.outputs()
+        return membership_changes.try_apply_change(turn, change), turn.take_outputs()
 
-    def give(self, slots: int, shard_id: str, copy_id: str, now: int) -> tuple[str | None, Outputs]:
+    def hand_over_slots(
+        self, slots: int, shard_id: str, copy_id: str, now: int
+    ) -> tuple[str | None, Outputs]:
         """Hand over slots to a shard that has copied their keys.
 
         Return the error (or None) and the outputs.
         """
         turn = self._start_turn(now)
-        return handover.try_start_handover(turn, slots, shard_id, copy_id), turn.outputs()
+        return handover.try_start_handover(turn, slots, shard_id, copy_id), turn.take_outputs()
 
     def transfer_leadership_to(self, successor: NodeId, now: int) -> tuple[bool, Outputs]:
         """Transfer leadership to a caught-up member. Return a success flag and the outputs."""
         turn = self._start_turn(now)
-        return leader.transfer_leadership_to(turn, successor), turn.outputs()
+        return leader.transfer_leadership_to(turn, successor), turn.take_outputs()
 
     def step_down(self, now: int) -> Outputs:
         """Give up the primary role, if this node has it, and let the other members go first."""
@@ -261,16 +266,16 @@ class Member:
         if turn.state.role is Role.PRIMARY:
             leader.step_down(turn)
             turn.state.election_at = now + turn.state.timeout_ms * 3 // 2
-        return turn.outputs()
+        return turn.take_outputs()
 
     def set_stopping(self, now: int, *, is_stopping: bool) -> Outputs:
         """Start or cancel a graceful shutdown. A replica then waits for `state.may_stop`."""
         turn = self._start_turn(now)
         turn.state.is_stopping, turn.state.may_stop = is_stopping, False
         follower.announce_shutdown(turn)
-        return turn.outputs()
+        return turn.take_outputs()
 
-    def has_successor(self, now: int) -> bool:
+    def can_transfer_leadership(self, now: int) -> bool:
         """Return whether this is a primary for which `transfer_leadership` is likely to succeed
         soon.
         """
@@ -284,26 +289,31 @@ class Member:
         Return a success flag and the outputs.
         """
         turn = self._start_turn(now)
-        return turn.state.role is Role.PRIMARY and leader.transfer_leadership(turn), turn.outputs()
+        return turn.state.role is Role.PRIMARY and leader.transfer_leadership(
+            turn
+        ), turn.take_outputs()
 
     def become_sole_member(self, slots: int, now: int) -> Outputs:
         """Become the shard's only member (`CLUSTER FAILOVER TAKEOVER`). This may lose writes."""
         turn = self._start_turn(now)
         membership_changes.become_sole_member(turn, slots)
-        return turn.outputs()
+        return turn.take_outputs()
 
     # --- serving clients --------------------------------------------------------------------------
 
     @property
-    def committed(self) -> int:
+    def commit_offset(self) -> int:
         """The commit offset. Replies that depend on writes up to this offset may be sent."""
-        return 0 if self.state.primary_state is None else self.state.primary_state.committed
+        return 0 if self.state.primary_state is None else self.state.primary_state.commit_offset
 
     @property
     def is_config_committed(self) -> bool:
         """Whether this is a primary whose latest shard record is committed."""
         state, primary_state = self.state, self.state.primary_state
-        return primary_state is not None and 0 < state.history[-1].end <= primary_state.committed
+        return (
+            primary_state is not None
+            and 0 < state.config_history[-1].end_offset <= primary_state.commit_offset
+        )
 
     def has_lease(self, now: int) -> bool:
         """Return whether replies can be sent without confirming leadership first."""

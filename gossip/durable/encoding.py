@@ -35,32 +35,43 @@ Value = TypeVar("Value")
 # ---- writing -------------------------------------------------------------------------------------
 
 
-def encode_record(config: ShardConfig) -> list[str]:
+def encode_shard_config(config: ShardConfig) -> list[str]:
     """Encode a shard record."""
     tokens = ["version", encode_number_pair(config.version), "members", ",".join(config.members)]
     tokens += ["slots", encode_slot_ranges(config.slots)]
     if config.witness is not None:
         tokens += [
             "witness",
-            f"{config.witness.node_id}@{encode_number_pair(config.witness.since)}",
+            f"{config.witness.node_id}@{encode_number_pair(config.witness.appointed_in_version)}",
         ]
     if config.handover is not None:
         tokens += ["gift", encode_handover(config.handover)]
-    for each in config.receipts:
+    for each in config.handover_receipts:
         version = encode_number_pair(each.version)
-        tokens += ["receipt", f"{each.source_shard}/{each.copy_id or NONE_PLACEHOLDER}@{version}"]
+        tokens += [
+            "receipt",
+            f"{each.source_shard}/{each.key_copy_id or NONE_PLACEHOLDER}@{version}",
+        ]
     return tokens
 
 
 def encode_handover(handover: Handover) -> str:
     """Encode a slot handover."""
-    copy_ref = f"{handover.shard_id}/{handover.copy_id}@{encode_number_pair(handover.version)}"
+    copy_ref = (
+        f"{handover.target_shard_id}/{handover.key_copy_id}@{encode_number_pair(handover.version)}"
+    )
     return f"{copy_ref}:{encode_slot_ranges(handover.slots)}"
 
 
-def encode_entry(entry: ConfigEntry) -> list[str]:
+def encode_config_entry(entry: ConfigEntry) -> list[str]:
     """Encode a shard record together with its offsets in the log."""
-    return ["begin", str(entry.begin), "end", str(entry.end), *encode_record(entry.config)]
+    return [
+        "begin",
+        str(entry.start_offset),
+        "end",
+        str(entry.end_offset),
+        *encode_shard_config(entry.config),
+    ]
 
 
 def encode_hard_state(hard_state: HardState) -> list[str]:
@@ -68,17 +79,17 @@ def encode_hard_state(hard_state: HardState) -> list[str]:
     return [
         *(
             "promised",
-            str(hard_state.promised),
+            str(hard_state.promised_term),
             "position",
-            encode_number_pair(hard_state.position),
+            encode_number_pair(hard_state.min_log_position),
         ),
         *(
             "incomplete",
-            str(int(hard_state.is_incomplete)),
+            str(int(hard_state.is_log_incomplete)),
             "syncs",
             str(int(hard_state.requires_fsync)),
         ),
-        *("promise-ms", str(hard_state.promise_ms)),
+        *("promise-ms", str(hard_state.max_promise_ms)),
     ]
 
 
@@ -87,15 +98,15 @@ def encode_witness_state(witness_state: WitnessState) -> list[str]:
     return [
         *(
             "since",
-            encode_number_pair(witness_state.since),
+            encode_number_pair(witness_state.appointed_in_version),
             "promised",
-            str(witness_state.promised),
+            str(witness_state.promised_term),
         ),
         *(
             "notice",
             str(witness_state.update_number),
             "ahead",
-            witness_state.ahead or NONE_PLACEHOLDER,
+            witness_state.ahead_node_id or NONE_PLACEHOLDER,
         ),
     ]
 
@@ -113,7 +124,7 @@ def encode_slot_ranges(slots: int) -> str:
 # ---- reading -------------------------------------------------------------------------------------
 
 
-def parse_record(tokens: Sequence[str]) -> ShardConfig:
+def parse_shard_config(tokens: Sequence[str]) -> ShardConfig:
     """Parse a shard record."""
     values = _NameValuePairs(tokens, repeated=("receipt",))
     witness = values.take_optional("witness", _parse_witness)
@@ -122,7 +133,9 @@ def parse_record(tokens: Sequence[str]) -> ShardConfig:
         HandoverReceipt(
             source_shard, ConfigVersion(*version), "" if copy_id == NONE_PLACEHOLDER else copy_id
         )
-        for source_shard, copy_id, version in map(_parse_copy_ref, values.repeated)
+        for source_shard, copy_id, version in map(
+            _parse_shard_copy_and_version, values.repeated_values
+        )
     )
     config = ShardConfig(
         ConfigVersion(*values.take("version", parse_number_pair)),
@@ -132,16 +145,16 @@ def parse_record(tokens: Sequence[str]) -> ShardConfig:
         handover,
         receipts,
     )
-    values.finish()
+    values.check_all_consumed()
     return config
 
 
-def parse_entry(tokens: Sequence[str]) -> ConfigEntry:
+def parse_config_entry(tokens: Sequence[str]) -> ConfigEntry:
     """Parse a shard record together with its offsets in the log."""
     values = _NameValuePairs(tokens[:4])
     begin, end = values.take("begin", parse_number), values.take("end", parse_number)
-    values.finish()
-    return ConfigEntry(begin, end, parse_record(tokens[4:]))
+    values.check_all_consumed()
+    return ConfigEntry(begin, end, parse_shard_config(tokens[4:]))
 
 
 def parse_hard_state(tokens: Sequence[str]) -> HardState:
@@ -154,7 +167,7 @@ def parse_hard_state(tokens: Sequence[str]) -> HardState:
         values.take("syncs", parse_number) != 0,
         values.take("promise-ms", parse_number),
     )
-    values.finish()
+    values.check_all_consumed()
     return hard_state
 
 
@@ -166,7 +179,7 @@ def parse_witness_state(tokens: Sequence[str]) -> WitnessState:
         values.take("promised", parse_number),
     )
     update_number, ahead = values.take("notice", parse_number), values.take("ahead", parse_id)
-    values.finish()
+    values.check_all_consumed()
     return WitnessState(
         since, promised, update_number, None if ahead == NONE_PLACEHOLDER else ahead
     )
@@ -177,7 +190,7 @@ class _NameValuePairs:
 
     def __init__(self, tokens: Sequence[str], repeated: Sequence[str] = ()) -> None:
         pairs = list(zip(tokens[::2], tokens[1::2], strict=False))
-        self.repeated = [value for name, value in pairs if name in repeated]
+        self.repeated_values = [value for name, value in pairs if name in repeated]
         single = [pair for pair in pairs if pair[0] not in repeated]
         self._values = dict(single)
         if len(tokens) % 2 or len(self._values) < len(single):
@@ -191,7 +204,7 @@ class _NameValuePairs:
             raise ValueError(f"{name} is missing")
         return parse(self._values.pop(name))
 
-    def finish(self) -> None:
+    def check_all_consumed(self) -> None:
         if self._values:
             raise ValueError(f"unknown: {', '.join(sorted(self._values))[:200]}")
 
@@ -220,7 +233,7 @@ def parse_id(token: str) -> str:
 def parse_handover(token: str) -> Handover:
     """Parse a slot handover."""
     copy_ref, _, slots = token.partition(":")
-    shard_id, copy_id, version = _parse_copy_ref(copy_ref)
+    shard_id, copy_id, version = _parse_shard_copy_and_version(copy_ref)
     return Handover(ConfigVersion(*version), parse_slot_ranges(slots), shard_id, copy_id)
 
 
@@ -229,7 +242,7 @@ def _parse_witness(token: str) -> Witness:
     return Witness(parse_id(node_id), ConfigVersion(*parse_number_pair(since)))
 
 
-def _parse_copy_ref(token: str) -> tuple[str, str, tuple[int, int]]:
+def _parse_shard_copy_and_version(token: str) -> tuple[str, str, tuple[int, int]]:
     """Parse `shard_id/copy_id@version`."""
     names, _, version = token.partition("@")
     shard_id, _, copy_id = names.partition("/")

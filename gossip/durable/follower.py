@@ -24,8 +24,8 @@ from .turn import CaughtUp, MemberTurn, Stalled
 def on_heartbeat(turn: MemberTurn, sender: NodeId, message: Heartbeat) -> None:
     """Follow a primary, unless this node has promised to follow a newer one."""
     state = turn.state
-    if message.term < state.promised:
-        turn.send(sender, HigherTerm(state.promised))
+    if message.term < state.promised_term:
+        turn.send(sender, HigherTerm(state.promised_term))
         return
     if sender != state.primary_id or message.term != state.term:
         if state.primary_state is not None:
@@ -34,19 +34,19 @@ def on_heartbeat(turn: MemberTurn, sender: NodeId, message: Heartbeat) -> None:
         state.role, state.term, state.attach_retry_at = Role.FOLLOWER, message.term, turn.now
     state.votes.clear()
     state.failed_elections, state.is_witness_acked = 0, message.is_witness_acked
-    if message.term > state.promised:
-        state.promised, turn.must_save = message.term, True
-    state.bound_until = max(state.bound_until, turn.now + state.timeout_ms)
+    if message.term > state.promised_term:
+        state.promised_term, turn.must_save = message.term, True
+    state.promise_expires_at = max(state.promise_expires_at, turn.now + state.timeout_ms)
     state.election_at = turn.jittered_deadline(8) + state.timeout_ms
     _drop_link_if_stalled(turn, message)
     state.heartbeat_sent_at = message.sent_at
     announce_shutdown(turn)
-    is_electable = state.can_write and state.has_data
+    is_electable = state.is_disk_writable and state.has_complete_data
     answer = HeartbeatReply(
-        message.term, message.sent_at, state.timeout_ms, state.has_link, is_electable
+        message.term, message.sent_at, state.timeout_ms, state.has_replication_link, is_electable
     )
     turn.send(sender, answer)
-    if not state.has_link and turn.now >= state.attach_retry_at:
+    if not state.has_replication_link and turn.now >= state.attach_retry_at:
         request_replication(turn, copies_all=False)
 
 
@@ -61,16 +61,16 @@ def _drop_link_if_stalled(turn: MemberTurn, message: Heartbeat) -> None:
     """Drop the link if log entries or our acknowledgments aren't getting through."""
     state = turn.state
     # The primary ignores acknowledgments from an incomplete member.
-    progress = message.acked_offset if state.has_data else state.written
+    progress = message.acked_offset if state.has_complete_data else state.written_offset
     # If the file lags behind the log, the disk is slow, not the link.
-    is_due = progress < state.written or state.end == progress < message.end
+    is_due = progress < state.written_offset or state.log_end == progress < message.log_end
     # It isn't a stall if the bus was silent too, or if an empty log awaits a full sync.
     was_silent = turn.now - state.last_heartbeat_at > state.timeout_ms // 2
     state.last_heartbeat_at = turn.now
     if (
         was_silent
         or progress != state.progress_offset
-        or not (is_due and state.is_attached and state.end)
+        or not (is_due and state.is_attached and state.log_end)
     ):
         state.progress_offset, state.progress_at = progress, turn.now
     elif turn.now - state.progress_at > state.timeout_ms:
@@ -78,10 +78,10 @@ def _drop_link_if_stalled(turn: MemberTurn, message: Heartbeat) -> None:
         turn.emit(Stalled())
 
 
-def on_traffic(turn: MemberTurn) -> None:
+def on_replication_traffic(turn: MemberTurn) -> None:
     """Count incoming bytes as progress, since a large write may outlast the timeout."""
     state = turn.state
-    if state.progress_offset >= state.written:
+    if state.progress_offset >= state.written_offset:
         state.progress_at = turn.now
 
 
@@ -89,8 +89,8 @@ def request_replication(turn: MemberTurn, *, copies_all: bool) -> None:
     """Request the missing part of the log from the primary, or a full sync."""
     state = turn.state
     if state.primary_id is not None:
-        state.copies_all, state.attach_retry_at = copies_all, turn.now + state.timeout_ms
-        ends = () if copies_all else term_end_positions(state.history, state.end)
+        state.is_in_full_sync, state.attach_retry_at = copies_all, turn.now + state.timeout_ms
+        ends = () if copies_all else term_end_positions(state.config_history, state.log_end)
         turn.send(state.primary_id, Attach(state.term, ends))
 
 
@@ -99,34 +99,41 @@ def on_attached(turn: MemberTurn, sender: NodeId, message: Attached) -> None:
     state = turn.state
     if sender != state.primary_id or message.term != state.term:
         return
-    state.complete_at_offset = message.end
-    if state.copies_all:
+    state.complete_at_offset = message.log_end
+    if state.is_in_full_sync:
         return
-    if message.offset < state.end:
-        turn.truncate_at = message.offset
-        state.history, state.end = truncate_history(state.history, message.offset), message.offset
-        state.written = min(state.written, message.offset)
+    if message.resume_offset < state.log_end:
+        turn.truncate_at = message.resume_offset
+        state.config_history, state.log_end = (
+            truncate_history(state.config_history, message.resume_offset),
+            message.resume_offset,
+        )
+        state.written_offset = min(state.written_offset, message.resume_offset)
         turn.must_save = True
     state.is_attached = True
-    acknowledge(turn)
+    acknowledge_written_offset(turn)
 
 
-def acknowledge(turn: MemberTurn) -> None:
+def acknowledge_written_offset(turn: MemberTurn) -> None:
     """Report to the primary how much of the log has been written to the file."""
     state = turn.state
     if state.primary_id is None or not state.is_attached:
         return
-    if not turn.require(state.term >= state.promised, "no acknowledgment after a newer vote"):
+    if not turn.assert_rule(
+        state.term >= state.promised_term, "no acknowledgment after a newer vote"
+    ):
         state.follow(None)
         return
-    is_complete = state.complete_at_offset is not None and state.written >= state.complete_at_offset
+    is_complete = (
+        state.complete_at_offset is not None and state.written_offset >= state.complete_at_offset
+    )
     # Suppose A was running alone and handed over to B, but the witness missed that and still only
     # votes for A. If A stopped syncing and then lost power, it would be incomplete, and no member
     # could be elected.
     syncs = state.requires_fsync and not state.is_witness_acked
-    if is_complete and (state.is_incomplete or state.requires_fsync != syncs):
-        state.is_incomplete, state.requires_fsync = False, syncs
+    if is_complete and (state.is_log_incomplete or state.requires_fsync != syncs):
+        state.is_log_incomplete, state.requires_fsync = False, syncs
         turn.must_save = True
         turn.emit(CaughtUp())
     # Only acknowledge what is in the file. Entries that are only in memory could be lost.
-    turn.send(state.primary_id, Ack(state.term, state.written, state.has_data))
+    turn.send(state.primary_id, Ack(state.term, state.written_offset, state.has_complete_data))

@@ -22,13 +22,17 @@ from .witness import on_tick as consult_witness
 def on_stopping(turn: MemberTurn, sender: NodeId, message: Stopping) -> None:
     """Handle a node's shutdown announcement on the primary."""
     state = turn.state
-    if state.role is not Role.PRIMARY or message.term != state.term or message.sent_at > turn.now:
+    if (
+        state.role is not Role.PRIMARY
+        or message.term != state.term
+        or message.heartbeat_sent_at > turn.now
+    ):
         return
     progress = progress_of(turn, sender)
-    progress.stopping_at = max(progress.stopping_at or 0, message.sent_at)
+    progress.stopping_at = max(progress.stopping_at or 0, message.heartbeat_sent_at)
     if not is_stopping(progress):
         return
-    progress.round_ms = FOREVER
+    progress.catch_up_round_ms = FOREVER
     consult_witness(turn)
     if may_shut_down(turn, sender):
         turn.send(sender, MayStop(state.term))

@@ -60,9 +60,9 @@ def on_tick(turn: MemberTurn) -> None:
     handover = turn.config.handover
     if handover is None or not is_config_committed(turn):
         return
-    is_committed = turn.state.history[-1].end <= turn.primary_state.committed
-    if turn.require(is_committed, "no slot offer before its record is committed"):
-        turn.send(handover.shard_id, HandoverOffer(turn.state.shard_id, handover))
+    is_committed = turn.state.config_history[-1].end_offset <= turn.primary_state.commit_offset
+    if turn.assert_rule(is_committed, "no slot offer before its record is committed"):
+        turn.send(handover.target_shard_id, HandoverOffer(turn.state.shard_id, handover))
 
 
 def on_offer(turn: MemberTurn, sender: NodeId, message: HandoverOffer) -> None:
@@ -72,16 +72,16 @@ def on_offer(turn: MemberTurn, sender: NodeId, message: HandoverOffer) -> None:
     config, handover, source_shard = turn.config, message.handover, message.source_shard
     receipt = config.receipt_for(source_shard)
     if is_new_handover(receipt, handover):
-        is_accepted = turn.imports.has_all_migrated_keys(handover.copy_id)
+        is_accepted = turn.slot_imports.has_finished_full_sync(handover.key_copy_id)
         receipt = HandoverReceipt(
-            source_shard, handover.version, handover.copy_id if is_accepted else ""
+            source_shard, handover.version, handover.key_copy_id if is_accepted else ""
         )
-        others = (each for each in config.receipts if each.source_shard != source_shard)
+        others = (each for each in config.handover_receipts if each.source_shard != source_shard)
         slots = config.slots | (handover.slots if is_accepted else 0)
         turn.append_config(slots=slots, receipts=(*others, receipt))
     elif receipt is not None and receipt.version == handover.version:
         turn.send(
-            sender, HandoverReply(turn.state.shard_id, handover.version, bool(receipt.copy_id))
+            sender, HandoverReply(turn.state.shard_id, handover.version, bool(receipt.key_copy_id))
         )
 
 
@@ -96,7 +96,7 @@ def on_reply(turn: MemberTurn, sender: NodeId, message: HandoverReply) -> None:
         return
     config = turn.config
     handover = config.handover
-    if handover is not None and (handover.shard_id, handover.version) == (
+    if handover is not None and (handover.target_shard_id, handover.version) == (
         message.target_shard,
         message.version,
     ):

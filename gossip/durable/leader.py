@@ -48,11 +48,11 @@ def may_commit_alone(state: MemberState) -> bool:
         return False
     return primary_state.is_witness_acked and primary_state.witness_update == (
         state.node_id,
-        config.witness.since,
+        config.witness.appointed_in_version,
     )
 
 
-def quorum_value(
+def value_reached_by_quorum(
     turn: MemberTurn,
     config: ShardConfig,
     own_value: int,
@@ -71,7 +71,7 @@ def quorum_value(
 
 def update_commit_and_lease(turn: MemberTurn) -> None:
     """Recompute the commit offset and the end of the lease."""
-    turn.primary_state.lease_expires_at = quorum_value(
+    turn.primary_state.lease_expires_at = value_reached_by_quorum(
         turn, turn.config, FOREVER, attrgetter("bound_until")
     )
     advance_commit(turn)
@@ -80,24 +80,27 @@ def update_commit_and_lease(turn: MemberTurn) -> None:
 def advance_commit(turn: MemberTurn) -> None:
     """Advance the commit offset after an `Ack` or a write to the local AOF."""
     state, primary_state = turn.state, turn.primary_state
-    if not state.history:
+    if not state.config_history:
         # A node that founds a shard syncs its AOF before it appends the first shard record.
         return
-    config = state.history[-1].config
-    offset = min(state.end, quorum_value(turn, config, state.written, _GET_MATCH_OFFSET))
+    config = state.config_history[-1].config
+    offset = min(
+        state.log_end,
+        value_reached_by_quorum(turn, config, state.written_offset, _GET_MATCH_OFFSET),
+    )
     if (
         config.witness is not None
         and may_commit_alone(state)
-        and not is_awaited(turn, other_member_progress(turn))
+        and not should_wait_for_partner(turn, other_member_progress(turn))
     ):
-        offset = state.written
-    if offset > primary_state.committed and may_commit(turn, offset):
+        offset = state.written_offset
+    if offset > primary_state.commit_offset and may_commit(turn, offset):
         # Later commits of the term follow the first one, so they needn't be checked.
-        is_current_term = primary_state.committed > 0 or _term_at(state, offset) == state.term
-        if not turn.require(is_current_term, "commit only entries of the current term"):
+        is_current_term = primary_state.commit_offset > 0 or _term_at(state, offset) == state.term
+        if not turn.assert_rule(is_current_term, "commit only entries of the current term"):
             return
-        primary_state.committed, primary_state.commit_pending_since = offset, turn.now
-    if primary_state.committed >= state.end:
+        primary_state.commit_offset, primary_state.commit_pending_since = offset, turn.now
+    if primary_state.commit_offset >= state.log_end:
         primary_state.commit_pending_since = None
     elif primary_state.commit_pending_since is None:
         primary_state.commit_pending_since = turn.now
@@ -106,13 +109,14 @@ def advance_commit(turn: MemberTurn) -> None:
 def _term_at(state: MemberState, offset: int) -> int:
     """Return the term of the last shard record that ends at or before `offset`."""
     return max(
-        (each.config.version.term for each in truncate_history(state.history, offset)), default=0
+        (each.config.version.term for each in truncate_history(state.config_history, offset)),
+        default=0,
     )
 
 
 def may_commit(turn: MemberTurn, offset: int) -> bool:
     """Return whether `offset` includes the record that opened the current term."""
-    opened_at = turn.primary_state.opened_at
+    opened_at = turn.primary_state.term_start_offset
     return opened_at is not None and offset >= opened_at
 
 
@@ -124,9 +128,9 @@ def is_config_committed(turn: MemberTurn) -> bool:
     state, primary_state = turn.state, turn.state.primary_state
     return (
         primary_state is not None
-        and turn.append is None
-        and may_commit(turn, primary_state.committed)
-        and primary_state.committed >= state.history[-1].end
+        and turn.record_to_append is None
+        and may_commit(turn, primary_state.commit_offset)
+        and primary_state.commit_offset >= state.config_history[-1].end_offset
     )
 
 
@@ -137,7 +141,9 @@ def progress_of(turn: MemberTurn, node_id: NodeId) -> FollowerProgress:
     """Return a follower's replication progress, creating the entry if necessary."""
     followers = turn.primary_state.followers
     if node_id not in followers:
-        followers[node_id] = FollowerProgress(awaited=turn.state.end, awaited_since=turn.now)
+        followers[node_id] = FollowerProgress(
+            awaited_offset=turn.state.log_end, ack_awaited_since=turn.now
+        )
     return followers[node_id]
 
 
@@ -157,7 +163,9 @@ def is_lagging(turn: MemberTurn, progress: FollowerProgress) -> bool:
         - int((UNRESPONSIVE_TIMEOUT_FRACTION - INITIAL_UNRESPONSIVE_TIMEOUT_FRACTION) * timeout_ms),
     )
     since = (
-        replied_at if progress.awaited_since is None else min(replied_at, progress.awaited_since)
+        replied_at
+        if progress.ack_awaited_since is None
+        else min(replied_at, progress.ack_awaited_since)
     )
     return turn.now - since > UNRESPONSIVE_TIMEOUT_FRACTION * timeout_ms
 
@@ -169,10 +177,10 @@ def is_stopping(progress: FollowerProgress) -> bool:
 
 def is_catching_up(progress: FollowerProgress) -> bool:
     """Return whether a node has yet to catch up after stopping or reconnecting."""
-    return progress.round_ms is not None
+    return progress.catch_up_round_ms is not None
 
 
-def is_awaited(turn: MemberTurn, partner: FollowerProgress) -> bool:
+def should_wait_for_partner(turn: MemberTurn, partner: FollowerProgress) -> bool:
     """Return whether a primary that is ahead should wait for its partner again."""
     return not (is_catching_up(partner) or is_lagging(turn, partner))
 
@@ -184,7 +192,7 @@ def is_in_sync(turn: MemberTurn, progress: FollowerProgress) -> bool:
     """
     config = turn.config
     is_outside_quorum = progress.match_offset > 0 and len(config.members) > config.quorum
-    return progress.match_offset >= turn.primary_state.committed or (
+    return progress.match_offset >= turn.primary_state.commit_offset or (
         is_outside_quorum and not is_lagging(turn, progress)
     )
 
@@ -192,19 +200,25 @@ def is_in_sync(turn: MemberTurn, progress: FollowerProgress) -> bool:
 def on_heartbeat_reply(turn: MemberTurn, sender: NodeId, message: HeartbeatReply) -> None:
     """Record a node's promise not to vote for anyone else, and extend the lease."""
     state = turn.state
-    if state.role is Role.PRIMARY and message.term == state.term and message.sent_at <= turn.now:
+    if (
+        state.role is Role.PRIMARY
+        and message.term == state.term
+        and message.heartbeat_sent_at <= turn.now
+    ):
         progress = progress_of(turn, sender)
-        progress.replied_at = max(progress.replied_at, message.sent_at)
-        progress.bound_until = max(progress.bound_until, lease_expiry_from_reply(turn, message))
+        progress.replied_at = max(progress.replied_at, message.heartbeat_sent_at)
+        progress.promise_expires_at = max(
+            progress.promise_expires_at, lease_expiry_from_reply(turn, message)
+        )
         progress.is_electable = message.is_electable
-        if message.has_link:
-            progress.linked_at = max(progress.linked_at, message.sent_at)
+        if message.has_replication_link:
+            progress.link_confirmed_at = max(progress.link_confirmed_at, message.heartbeat_sent_at)
         update_commit_and_lease(turn)
 
 
 def lease_expiry_from_reply(turn: MemberTurn, message: HeartbeatReply) -> int:
     """Return the local time until which the primary may rely on a promise."""
-    return message.sent_at + message.promise_ms * 9 // 10
+    return message.heartbeat_sent_at + message.promise_ms * 9 // 10
 
 
 def on_attach(turn: MemberTurn, sender: NodeId, message: Attach) -> None:
@@ -212,25 +226,31 @@ def on_attach(turn: MemberTurn, sender: NodeId, message: Attach) -> None:
     state = turn.state
     if state.role is Role.PRIMARY and message.term == state.term:
         progress = progress_of(turn, sender)
-        progress.match_offset, progress.awaited, progress.awaited_since = 0, state.end, turn.now
-        progress.round_ms = FOREVER
-        offset = divergence_offset(term_end_positions(state.history, state.end), message.term_ends)
-        turn.send(sender, Attached(state.term, offset, state.end))
+        progress.match_offset, progress.awaited_offset, progress.ack_awaited_since = (
+            0,
+            state.log_end,
+            turn.now,
+        )
+        progress.catch_up_round_ms = FOREVER
+        offset = divergence_offset(
+            term_end_positions(state.config_history, state.log_end), message.term_ends
+        )
+        turn.send(sender, Attached(state.term, offset, state.log_end))
 
 
 def on_ack(turn: MemberTurn, sender: NodeId, message: Ack) -> None:
     """Record that a node has written more of the log to its AOF."""
     state = turn.state
-    if state.role is not Role.PRIMARY or message.term != state.term or not message.is_complete:
+    if state.role is not Role.PRIMARY or message.term != state.term or not message.is_log_complete:
         return
     progress = progress_of(turn, sender)
     progress.match_offset = max(progress.match_offset, message.offset)
-    if progress.match_offset >= progress.awaited:
-        if progress.round_ms is not None and not is_stopping(progress):
-            _end_catch_up_round(turn, progress, progress.round_ms)
-        progress.awaited_since = None
-        await_next_ack(turn, progress)
-    if progress.match_offset > turn.primary_state.committed:
+    if progress.match_offset >= progress.awaited_offset:
+        if progress.catch_up_round_ms is not None and not is_stopping(progress):
+            _end_catch_up_round(turn, progress, progress.catch_up_round_ms)
+        progress.ack_awaited_since = None
+        start_ack_wait(turn, progress)
+    if progress.match_offset > turn.primary_state.commit_offset:
         advance_commit(turn)
 
 
@@ -239,17 +259,17 @@ def _end_catch_up_round(turn: MemberTurn, progress: FollowerProgress, last_ms: i
 
     Catching up ends when a round is short enough, or no shorter than the previous round.
     """
-    round_ms = 0 if progress.awaited_since is None else turn.now - progress.awaited_since
+    round_ms = 0 if progress.ack_awaited_since is None else turn.now - progress.ack_awaited_since
     is_gaining = (
-        CAUGHT_UP_THRESHOLD_MS < round_ms < last_ms and progress.match_offset < turn.state.end
+        CAUGHT_UP_THRESHOLD_MS < round_ms < last_ms and progress.match_offset < turn.state.log_end
     )
-    progress.round_ms = round_ms if is_gaining else None
+    progress.catch_up_round_ms = round_ms if is_gaining else None
 
 
-def await_next_ack(turn: MemberTurn, progress: FollowerProgress) -> None:
+def start_ack_wait(turn: MemberTurn, progress: FollowerProgress) -> None:
     """Start waiting for the next acknowledgment if the log has grown."""
-    if progress.awaited_since is None and progress.match_offset < turn.state.end:
-        progress.awaited, progress.awaited_since = turn.state.end, turn.now
+    if progress.ack_awaited_since is None and progress.match_offset < turn.state.log_end:
+        progress.awaited_offset, progress.ack_awaited_since = turn.state.log_end, turn.now
 
 
 # --- timers ---------------------------------------------------------------------------------------
@@ -274,7 +294,7 @@ def on_tick(turn: MemberTurn) -> None:
         # This node has the longest log, so it would win again unless it waits for the other
         # members' promises to expire.
         state.election_at = turn.now + state.timeout_ms * 3 // 2
-    elif not state.can_write and (successor := _pick_successor(turn)) is not None:
+    elif not state.is_disk_writable and (successor := _pick_successor(turn)) is not None:
         turn.emit(Unfit("it cannot write to its disk"))
         transfer_leadership_to(turn, successor)
     elif turn.now >= primary_state.next_heartbeat_at:
@@ -293,7 +313,9 @@ def send_heartbeats(turn: MemberTurn) -> None:
                 if node_id in primary_state.followers
                 else 0
             )
-            turn.send(node_id, Heartbeat(state.term, turn.now, is_witness_acked, state.end, offset))
+            turn.send(
+                node_id, Heartbeat(state.term, turn.now, is_witness_acked, state.log_end, offset)
+            )
 
 
 def has_lost_quorum(turn: MemberTurn) -> bool:
@@ -316,7 +338,7 @@ def _electable_members(turn: MemberTurn) -> list[NodeId]:
         for node_id, progress in primary_state.followers.items()
         if node_id in config.members
         and progress.is_electable
-        and progress.bound_until > turn.now
+        and progress.promise_expires_at > turn.now
         and not is_stopping(progress)
     ]
     # The witness only counts if it has recorded that neither member is ahead.
@@ -333,7 +355,7 @@ def has_too_few_replication_links(turn: MemberTurn) -> bool:
 
     This doesn't apply to shards with a witness, where the primary continues alone instead.
     """
-    linked_at = quorum_value(turn, turn.config, FOREVER, attrgetter("linked_at"))
+    linked_at = value_reached_by_quorum(turn, turn.config, FOREVER, attrgetter("linked_at"))
     waited_ms = turn.now - max(linked_at, turn.primary_state.elected_at)
     is_late = waited_ms > LINK_TIMEOUT_FACTOR * turn.state.timeout_ms
     return is_late and turn.config.witness is None and bool(_electable_members(turn))
@@ -345,7 +367,7 @@ def _pick_successor(turn: MemberTurn) -> NodeId | None:
 
 def _can_be_successor(turn: MemberTurn, member: NodeId) -> bool:
     progress = progress_of(turn, member)
-    has_all = progress.match_offset >= turn.state.end
+    has_all = progress.match_offset >= turn.state.log_end
     return has_all and is_config_committed(turn) and not is_stopping(progress)
 
 
@@ -356,14 +378,14 @@ def successor_candidates(turn: MemberTurn) -> list[NodeId]:
         for node_id, progress in turn.primary_state.followers.items()
         if node_id in turn.config.members
         and progress.match_offset > 0
-        and progress.bound_until > turn.now
+        and progress.promise_expires_at > turn.now
         and not is_stopping(progress)
     ]
 
 
 def transfer_leadership(turn: MemberTurn) -> bool:
     """Transfer leadership to any successor, provided that all writes are committed."""
-    is_committed = turn.primary_state.committed >= turn.state.end
+    is_committed = turn.primary_state.commit_offset >= turn.state.log_end
     return is_committed and any(
         transfer_leadership_to(turn, each) for each in successor_candidates(turn)
     )
@@ -388,4 +410,4 @@ def step_down(turn: MemberTurn) -> None:
     turn.emit(SteppedDown(state.term))
     state.role, state.primary_state = Role.FOLLOWER, None
     state.follow(None)
-    state.bound_until, state.election_at = NEVER, turn.jittered_deadline(8)
+    state.promise_expires_at, state.election_at = NEVER, turn.jittered_deadline(8)

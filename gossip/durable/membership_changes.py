@@ -19,8 +19,8 @@ from .leader import (
     is_lagging,
     may_commit_alone,
     progress_of,
-    quorum_value,
     step_down,
+    value_reached_by_quorum,
 )
 from .records import ConfigVersion, ShardConfig, Witness
 from .state import FollowerProgress, PrimaryState, Role
@@ -82,13 +82,13 @@ def become_sole_member(turn: MemberTurn, slots: int) -> None:
     if state.role is Role.PRIMARY:
         step_down(turn)
     state.follow(None)
-    state.promised = state.term = max(state.highest_seen_term, state.promised) + 1
+    state.promised_term = state.term = max(state.highest_seen_term, state.promised_term) + 1
     state.role, state.primary_state = Role.PRIMARY, PrimaryState(turn.now, learners=former)
-    state.is_incomplete, state.requires_fsync, turn.must_save = False, True, True
+    state.is_log_incomplete, state.requires_fsync, turn.must_save = False, True, True
     state.is_reloading = False
     turn.emit(BecamePrimary(state.term))
     if state.config is None:
-        turn.append = ShardConfig(ConfigVersion(state.term, 1), (state.node_id,), slots)
+        turn.record_to_append = ShardConfig(ConfigVersion(state.term, 1), (state.node_id,), slots)
     else:
         turn.append_config(members=(state.node_id,), witness=None, slots=slots)
 
@@ -120,7 +120,7 @@ def _add_member(turn: MemberTurn, node_id: NodeId) -> str | None:
     if node_id in config.voters:
         return "that node is already a member"
     progress = progress_of(turn, node_id)
-    if progress.match_offset < turn.primary_state.committed or is_lagging(turn, progress):
+    if progress.match_offset < turn.primary_state.commit_offset or is_lagging(turn, progress):
         turn.primary_state.learners.add(node_id)
         return "that node is not in sync yet: try again"
     if config.witness is not None:
@@ -168,12 +168,12 @@ def _apply_if_quorum_reachable(turn: MemberTurn, **changes: object) -> str | Non
     """Apply a change, or return an error if the resulting quorum is unreachable."""
     if (refusal := turn.append_config(**changes)) is not None:
         return refusal
-    assert isinstance(turn.append, ShardConfig)
+    assert isinstance(turn.record_to_append, ShardConfig)
 
     def answers(progress: FollowerProgress) -> int:
-        return progress.bound_until > turn.now and is_in_sync(turn, progress)
+        return progress.promise_expires_at > turn.now and is_in_sync(turn, progress)
 
-    if quorum_value(turn, turn.append, True, answers) > 0:
+    if value_reached_by_quorum(turn, turn.record_to_append, True, answers) > 0:
         return None
-    turn.append = None
+    turn.record_to_append = None
     return "too few of the remaining members are reachable"

@@ -17,7 +17,7 @@ class VoteRequest:
     """Raft's RequestVote. Term 0 denotes a non-binding pre-vote."""
 
     term: int
-    position: LogPosition
+    log_position: LogPosition
     #: The record that appointed the receiver as the witness; None for a member.
     witness_appointed_in: ConfigVersion | None
     #: The term whose primary resigned in favor of the sender, or 0.
@@ -31,10 +31,10 @@ class VoteRequest:
 
 @record
 class Vote:
-    """A granted vote or pre-vote. `promised` is the voter's latest term."""
+    """A granted vote or pre-vote. `promised_term` is the voter's latest term."""
 
     term: int
-    promised: int
+    promised_term: int
 
 
 @record
@@ -63,7 +63,7 @@ class Heartbeat:
     #: Whether the witness, if any, has acknowledged this term.
     is_witness_acked: bool = True
     #: The end of the primary's log, and the offset that the receiver has acknowledged.
-    end: int = 0
+    log_end: int = 0
     acked_offset: int = 0
 
 
@@ -75,10 +75,10 @@ class HeartbeatReply:
     """
 
     term: int
-    sent_at: int
+    heartbeat_sent_at: int
     promise_ms: int
     #: Whether the sender has a replication link for streaming or a full sync.
-    has_link: bool = True
+    has_replication_link: bool = True
     #: Whether the sender's data is complete and its disk is writable.
     is_electable: bool = True
 
@@ -93,11 +93,11 @@ class Attach:
 
 @record
 class Attached:
-    """The reply to `Attach`: replication resumes at `offset`, and the log ends at `end`."""
+    """The reply to `Attach`: replication resumes at `offset`, and the log ends at `log_end`."""
 
     term: int
-    offset: int
-    end: int
+    resume_offset: int
+    log_end: int
 
 
 @record
@@ -106,7 +106,7 @@ class Ack:
 
     term: int
     offset: int
-    is_complete: bool
+    is_log_complete: bool
 
 
 @record
@@ -114,7 +114,7 @@ class Stopping:
     """Announces that the sender is shutting down. `sent_at` echoes the last `Heartbeat`."""
 
     term: int
-    sent_at: int
+    heartbeat_sent_at: int
 
 
 @record
@@ -132,8 +132,8 @@ class WitnessUpdate:
     """Names the member that may have writes the other is missing, or None if neither does."""
 
     term: int
-    number: int
-    ahead: NodeId | None
+    update_number: int
+    ahead_node_id: NodeId | None
     witness_appointed_in: ConfigVersion
 
 
@@ -142,7 +142,7 @@ class WitnessAck:
     """The witness has saved an update."""
 
     term: int
-    number: int
+    update_number: int
 
 
 # ---- slots, between the primaries of two shards --------------------------------------------------

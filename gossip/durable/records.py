@@ -33,7 +33,7 @@ class Witness:
 
     node_id: NodeId
     #: The record that appointed it.
-    since: ConfigVersion
+    appointed_in_version: ConfigVersion
 
 
 @frozen
@@ -43,9 +43,9 @@ class Handover:
     #: The record that released the slots.
     version: ConfigVersion
     slots: int
-    shard_id: str
+    target_shard_id: str
     #: Identifies the target shard's copy of the keys.
-    copy_id: str
+    key_copy_id: str
 
 
 @frozen
@@ -55,7 +55,7 @@ class HandoverReceipt:
     source_shard: str
     version: ConfigVersion
     #: The copy whose keys became visible; empty if the handover was declined.
-    copy_id: str
+    key_copy_id: str
 
 
 @frozen
@@ -68,7 +68,7 @@ class ShardConfig:
     slots: int
     witness: Witness | None = None
     handover: Handover | None = None
-    receipts: tuple[HandoverReceipt, ...] = ()
+    handover_receipts: tuple[HandoverReceipt, ...] = ()
 
     @property
     def voters(self) -> tuple[NodeId, ...]:
@@ -81,39 +81,41 @@ class ShardConfig:
         return len(self.voters) // 2 + 1
 
     @property
-    def retained_slots(self) -> int:
+    def slots_with_retained_keys(self) -> int:
         """The slots whose keys must be kept, including a handover that may be declined."""
         return self.slots | (self.handover.slots if self.handover else 0)
 
     def receipt_for(self, source_shard: str) -> HandoverReceipt | None:
         """Return the outcome of the last handover from a shard, or None."""
-        return next((each for each in self.receipts if each.source_shard == source_shard), None)
+        return next(
+            (each for each in self.handover_receipts if each.source_shard == source_shard), None
+        )
 
 
 @frozen
 class ConfigEntry:
     """A shard record and its offsets in the log."""
 
-    begin: int
-    end: int
+    start_offset: int
+    end_offset: int
     config: ShardConfig
 
 
 #: The shard records in a log.
-History = tuple[ConfigEntry, ...]
+ConfigHistory = tuple[ConfigEntry, ...]
 
 
-def truncate_history(history: History, offset: int) -> History:
+def truncate_history(history: ConfigHistory, offset: int) -> ConfigHistory:
     """Return the shard records that remain after truncating the log at `offset`."""
-    return tuple(entry for entry in history if entry.end <= offset)
+    return tuple(entry for entry in history if entry.end_offset <= offset)
 
 
-def term_end_positions(history: History, end: int) -> tuple[LogPosition, ...]:
+def term_end_positions(history: ConfigHistory, end: int) -> tuple[LogPosition, ...]:
     """Return the end position of each term in a log."""
     ends = []
     for index, entry in enumerate(history):
         is_last = index + 1 == len(history)
-        term, until = entry.config.version.term, end if is_last else history[index + 1].begin
+        term, until = entry.config.version.term, end if is_last else history[index + 1].start_offset
         if is_last or history[index + 1].config.version.term != term:
             ends.append(LogPosition(term, until))
     return tuple(ends)

@@ -10,7 +10,7 @@ from typing import Final
 from attrs import Factory, define, frozen
 
 from ..messages import NodeId
-from .records import ConfigVersion, History, LogPosition, ShardConfig
+from .records import ConfigHistory, ConfigVersion, LogPosition, ShardConfig
 
 #: A timestamp earlier than any clock reading.
 NEVER: Final = -(1 << 62)
@@ -24,15 +24,15 @@ class HardState:
     """What a member keeps in nodes.conf across restarts."""
 
     #: The latest term in which the member has voted, been a candidate or followed a primary.
-    promised: int = 0
+    promised_term: int = 0
     #: A lower bound on the position of its log.
-    position: LogPosition = EMPTY_LOG_POSITION
+    min_log_position: LogPosition = EMPTY_LOG_POSITION
     #: Whether it may be missing writes that it has acknowledged.
-    is_incomplete: bool = False
+    is_log_incomplete: bool = False
     #: Whether writes only count after an fsync, because it may hold the only copy.
     requires_fsync: bool = False
     #: The maximum duration of any promise that may still be outstanding.
-    promise_ms: int = 0
+    max_promise_ms: int = 0
 
 
 class Role(enum.Enum):
@@ -50,19 +50,19 @@ class FollowerProgress:
     #: The log offset written to the node's AOF, or 0 while the AOF may have gaps.
     match_offset: int = 0
     #: When the node's promise not to vote for anyone else expires, on the primary's clock.
-    bound_until: int = NEVER
+    promise_expires_at: int = NEVER
     #: The send time of the last `Heartbeat` that the node answered.
     replied_at: int = NEVER
     #: Like `replied_at`, but only for replies that reported a replication link.
-    linked_at: int = NEVER
+    link_confirmed_at: int = NEVER
     #: `HeartbeatReply.is_electable` from the node's last reply.
     is_electable: bool = False
     #: The offset that the node must acknowledge next, and when the wait started (None if not
     #: waiting).
-    awaited: int = 0
-    awaited_since: int | None = None
+    awaited_offset: int = 0
+    ack_awaited_since: int | None = None
     #: While the node is catching up, how long it took to acknowledge the last awaited offset.
-    round_ms: int | None = None
+    catch_up_round_ms: int | None = None
     #: The send time of the last `Heartbeat` that the node answered with `Stopping`.
     stopping_at: int | None = None
 
@@ -73,12 +73,12 @@ class PrimaryState:
 
     elected_at: int
     #: The end offset of the record that opened this term, or None until it is in the log.
-    opened_at: int | None = None
+    term_start_offset: int | None = None
     followers: dict[NodeId, FollowerProgress] = Factory(dict)
     #: Nodes that replicate the log, but don't vote or count toward a quorum.
     learners: set[NodeId] = Factory(set)
     #: The commit offset. A quorum has the log up to here, so earlier writes can't be lost.
-    committed: int = 0
+    commit_offset: int = 0
     #: No other node can be elected before this time.
     lease_expires_at: int = NEVER
     #: When the current wait for a commit started, or None if everything is committed.
@@ -106,14 +106,14 @@ class MemberState:
     #: The timeout T: how long a primary may be unresponsive.
     timeout_ms: int
     # ---- on disk
-    promised: int
-    is_incomplete: bool
+    promised_term: int
+    is_log_incomplete: bool
     requires_fsync: bool
-    promise_ms: int
+    max_promise_ms: int
     # ---- the log: in memory, and in the file
-    history: History
-    end: int
-    written: int
+    config_history: ConfigHistory
+    log_end: int
+    written_offset: int
     # ---- the current term
     started_at: int
     term: int
@@ -121,7 +121,7 @@ class MemberState:
     #: The highest term seen so far.
     highest_seen_term: int = 0
     #: Until this time, the member only votes for `primary_id`.
-    bound_until: int = NEVER
+    promise_expires_at: int = NEVER
     primary_id: NodeId | None = None
     #: Whether the log is a prefix of the primary's log and is receiving new entries.
     is_attached: bool = False
@@ -129,7 +129,7 @@ class MemberState:
     #: Whether the primary has accepted the current link, even if no data has arrived yet.
     is_link_accepted: bool = False
     #: Whether a full sync is in progress to replace the log.
-    copies_all: bool = False
+    is_in_full_sync: bool = False
     #: Whether a full sync has replaced or dropped its data in memory, but not yet its log on disk.
     is_reloading: bool = False
     #: `is_witness_acked` from the last `Heartbeat`.
@@ -143,7 +143,7 @@ class MemberState:
     progress_offset: int = 0
     progress_at: int = NEVER
     #: Whether the disk is writable.
-    can_write: bool = True
+    is_disk_writable: bool = True
     #: Whether the member is shutting down, and whether its primary has agreed.
     is_stopping: bool = False
     may_stop: bool = False
@@ -159,17 +159,17 @@ class MemberState:
     @property
     def config(self) -> ShardConfig | None:
         """The last shard record in the log, which applies even before it is committed."""
-        return self.history[-1].config if self.history else None
+        return self.config_history[-1].config if self.config_history else None
 
     @property
-    def position(self) -> LogPosition:
+    def log_position(self) -> LogPosition:
         """The position of the end of the log."""
-        return LogPosition(self.config.version.term if self.config else 0, self.end)
+        return LogPosition(self.config.version.term if self.config else 0, self.log_end)
 
     @property
-    def has_data(self) -> bool:
+    def has_complete_data(self) -> bool:
         """Whether its log is complete, and matches its data in memory."""
-        return not (self.is_incomplete or self.is_reloading)
+        return not (self.is_log_incomplete or self.is_reloading)
 
     def follow(self, primary_id: NodeId | None) -> None:
         """Switch to another primary, or to none."""
@@ -178,20 +178,29 @@ class MemberState:
 
     def detach(self) -> None:
         """Reset the state of the replication link."""
-        self.is_attached = self.is_link_accepted = self.copies_all = False
+        self.is_attached = self.is_link_accepted = self.is_in_full_sync = False
 
     @property
-    def has_link(self) -> bool:
+    def has_replication_link(self) -> bool:
         """Whether streaming or a full sync is in progress or about to start."""
-        return self.is_attached or self.is_link_accepted or self.copies_all
+        return self.is_attached or self.is_link_accepted or self.is_in_full_sync
 
     @property
     def hard_state(self) -> HardState:
         """The state to persist."""
         term = next(
-            (m.config.version.term for m in reversed(self.history) if m.end <= self.written), 0
+            (
+                m.config.version.term
+                for m in reversed(self.config_history)
+                if m.end_offset <= self.written_offset
+            ),
+            0,
         )
-        position = LogPosition(term, self.written)
+        position = LogPosition(term, self.written_offset)
         return HardState(
-            self.promised, position, self.is_incomplete, self.requires_fsync, self.promise_ms
+            self.promised_term,
+            position,
+            self.is_log_incomplete,
+            self.requires_fsync,
+            self.max_promise_ms,
         )

@@ -1,7 +1,7 @@
 """The context and outputs of a single step of a member.
 
-The caller processes the outputs in field order. `append` comes last: the record must be the next
-thing written to the stream, and is then reported via `Member.on_log_appended`.
+The caller processes the outputs in field order. `record_to_append` comes last: the record must be
+the next thing written to the stream, and is then reported via `Member.on_log_appended`.
 """
 
 from typing import Any, Final, Protocol
@@ -21,7 +21,7 @@ from .state import HardState, MemberState, PrimaryState
 class SlotImports(Protocol):
     """The interface for querying keys that another shard has copied to this one."""
 
-    def has_all_migrated_keys(self, copy_id: str, /) -> bool:
+    def has_finished_full_sync(self, copy_id: str, /) -> bool:
         """Return whether this shard's log contains the complete copy."""
 
 
@@ -94,13 +94,13 @@ class Outputs:
     """The actions that the caller must perform, in this order."""
 
     #: State to write to disk and fsync. If `syncs` has just been set, fsync the log as well.
-    save: HardState | None = None
+    state_to_save: HardState | None = None
     #: The offset at which to truncate the log. Later entries were never committed.
     truncate_at: int | None = None
     events: tuple[Event, ...] = ()
-    send: tuple[Send, ...] = ()
+    messages_to_send: tuple[Send, ...] = ()
     #: A shard record to append to the stream.
-    append: ShardConfig | None = None
+    record_to_append: ShardConfig | None = None
 
 
 #: Empty outputs, shared by most steps, such as those for writes and acknowledgments.
@@ -114,10 +114,10 @@ class MemberTurn:
     state: MemberState
     now: int
     rng: RandomGenerator
-    imports: SlotImports
+    slot_imports: SlotImports
     must_save: bool = False
     truncate_at: int | None = None
-    append: ShardConfig | None = None
+    record_to_append: ShardConfig | None = None
     _sends: list[Send] = field(factory=list)
     _events: list[Event] = field(factory=list)
     _invariants: Invariants = field(factory=Invariants)
@@ -130,7 +130,7 @@ class MemberTurn:
         """Report an event to the caller."""
         self._events.append(event)
 
-    def require(self, condition: bool, rule: str) -> bool:
+    def assert_rule(self, condition: bool, rule: str) -> bool:
         """Assert a rule of the protocol. If this returns False, the caller must not act.
 
         Only a bug may cause a failure, so validate the input from peers beforehand.
@@ -159,27 +159,30 @@ class MemberTurn:
 
     def append_config(self, **changes: Any) -> str | None:
         """Write the next shard record, with these fields changed. Return an error, or None."""
-        last, primary_state = self.state.history[-1], self.primary_state
-        may_append = primary_state.opened_at is None or last.end <= primary_state.committed
-        if not self.require(may_append, "one membership change at a time"):
+        last, primary_state = self.state.config_history[-1], self.primary_state
+        may_append = (
+            primary_state.term_start_offset is None
+            or last.end_offset <= primary_state.commit_offset
+        )
+        if not self.assert_rule(may_append, "one membership change at a time"):
             return "internal error; see the log of the primary"
         version = ConfigVersion(self.state.term, last.config.version.number + 1)
-        self.append = evolve(last.config, version=version, **changes)
+        self.record_to_append = evolve(last.config, version=version, **changes)
         return None
 
-    def outputs(self) -> Outputs:
+    def take_outputs(self) -> Outputs:
         """Check the invariants, then return and reset the accumulated outputs."""
         self._invariants.check(self.state)
         if (
-            not (self._sends or self._events or self.must_save or self.append)
+            not (self._sends or self._events or self.must_save or self.record_to_append)
             and self.truncate_at is None
         ):
             return EMPTY_OUTPUTS
         save = self.state.hard_state if self.must_save else None
         outputs = Outputs(
-            save, self.truncate_at, tuple(self._events), tuple(self._sends), self.append
+            save, self.truncate_at, tuple(self._events), tuple(self._sends), self.record_to_append
         )
-        self.must_save, self.truncate_at, self.append, self._events, self._sends = (
+        self.must_save, self.truncate_at, self.record_to_append, self._events, self._sends = (
             False,
             None,
             None,

@@ -27,7 +27,7 @@ MAX_TIMEOUT_DOUBLINGS: Final = 3
 def on_tick(turn: MemberTurn) -> None:
     """Start an election if the primary has been unresponsive for too long."""
     state = turn.state
-    is_due = turn.now >= max(state.election_at, state.bound_until)
+    is_due = turn.now >= max(state.election_at, state.promise_expires_at)
     if state.role is not Role.PRIMARY and is_due and not state.is_stopping:
         start_pre_vote(turn)
 
@@ -51,19 +51,21 @@ def _request_votes(turn: MemberTurn, term: int) -> None:
     state, config = turn.state, turn.config
     for voter in config.voters:
         if voter != state.node_id:
-            since = witness_appointment(config, voter)
-            turn.send(voter, VoteRequest(term, state.position, since, state.resigned_term))
+            since = witness_appointment_version(config, voter)
+            turn.send(voter, VoteRequest(term, state.log_position, since, state.resigned_term))
     _count_votes(turn)
 
 
-def witness_appointment(config: ShardConfig, voter: NodeId) -> ConfigVersion | None:
+def witness_appointment_version(config: ShardConfig, voter: NodeId) -> ConfigVersion | None:
     """Return the record that made a voter the witness, or None if the voter is a member.
 
     A witness doesn't compare logs, so a member that has lost its log must not be asked to vote as
     one.
     """
     witness = config.witness
-    return witness.since if witness is not None and voter == witness.node_id else None
+    return (
+        witness.appointed_in_version if witness is not None and voter == witness.node_id else None
+    )
 
 
 def on_timeout_now(turn: MemberTurn, sender: NodeId, message: TimeoutNow) -> None:
@@ -74,14 +76,14 @@ def on_timeout_now(turn: MemberTurn, sender: NodeId, message: TimeoutNow) -> Non
     """
     state = turn.state
     if sender == state.primary_id and message.term == state.term:
-        state.resigned_term, state.bound_until = message.term, NEVER
+        state.resigned_term, state.promise_expires_at = message.term, NEVER
         start_pre_vote(turn)
 
 
 def on_vote(turn: MemberTurn, sender: NodeId, message: Vote) -> None:
     """Count a vote or a pre-vote."""
     state = turn.state
-    state.highest_seen_term = max(state.highest_seen_term, message.promised)
+    state.highest_seen_term = max(state.highest_seen_term, message.promised_term)
     expected = state.term if state.role is Role.CANDIDATE else 0
     if state.role is not Role.PRIMARY and state.votes and message.term == expected:
         state.votes.add(sender)
@@ -99,7 +101,7 @@ def _count_votes(turn: MemberTurn) -> None:
         turn.append_config()
     else:
         state.role, state.votes = Role.CANDIDATE, {state.node_id}
-        state.promised = state.term = max(state.highest_seen_term, state.promised) + 1
+        state.promised_term = state.term = max(state.highest_seen_term, state.promised_term) + 1
         state.follow(None)
         # The pre-vote succeeded, so it is worth waiting longer for votes on slow links.
         state.election_at = _election_deadline(turn)
@@ -136,33 +138,35 @@ def grant_or_refuse_vote(turn: MemberTurn, candidate: NodeId, message: VoteReque
     state = turn.state
     is_eligible = (
         is_log_complete(state)
-        and not is_log_older(message.position, state.position)
+        and not is_log_older(message.log_position, state.log_position)
         and not is_bound_by_promise(turn, candidate, message.resigned_term)
     )
     if not is_eligible:
         return
-    if not has_voted(state.promised, message.term):
+    if not has_voted(state.promised_term, message.term):
         if not (
-            turn.require(message.term > state.promised, "one vote per term")
-            and turn.require(message.position >= state.position, "no vote for an older log")
+            turn.assert_rule(message.term > state.promised_term, "one vote per term")
+            and turn.assert_rule(
+                message.log_position >= state.log_position, "no vote for an older log"
+            )
         ):
             return
         if state.role is Role.PRIMARY:
             step_down(turn)
         # Stop following the old primary, to avoid acknowledging writes the candidate doesn't have.
-        state.promised = state.term = message.term
+        state.promised_term = state.term = message.term
         state.role, state.votes = Role.FOLLOWER, set()
         state.follow(None)
-        state.bound_until, state.election_at = NEVER, _election_deadline(turn)
+        state.promise_expires_at, state.election_at = NEVER, _election_deadline(turn)
         turn.must_save = True
         turn.emit(VotedFor(message.term, candidate))
     elif not message.is_pre_vote:
         return
-    elif state.votes and (message.position, candidate) > (state.position, state.node_id):
+    elif state.votes and (message.log_position, candidate) > (state.log_position, state.node_id):
         # Defer to the other candidate to avoid a split vote.
         state.votes.clear()
         state.election_at = turn.jittered_deadline(8) + state.timeout_ms // 8
-    turn.send(candidate, Vote(message.term, state.promised))
+    turn.send(candidate, Vote(message.term, state.promised_term))
 
 
 def has_voted(promised_term: int, term: int) -> bool:
@@ -172,7 +176,7 @@ def has_voted(promised_term: int, term: int) -> bool:
 
 def is_log_complete(state: MemberState) -> bool:
     """Return whether the log contains everything that this node has acknowledged."""
-    return not state.is_incomplete
+    return not state.is_log_incomplete
 
 
 def is_log_older(theirs: LogPosition, ours: LogPosition) -> bool:
@@ -187,4 +191,4 @@ def is_bound_by_promise(turn: MemberTurn, candidate: NodeId, resigned_term: int)
         return has_lease(state, turn.now)
     if candidate == state.primary_id or (resigned_term and resigned_term == state.term):
         return False
-    return turn.now < state.bound_until
+    return turn.now < state.promise_expires_at

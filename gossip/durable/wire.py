@@ -44,14 +44,14 @@ BusMessage: TypeAlias = messages.Message | WitnessWanted | WitnessOffered
 class _FieldCodec:
     """The serializer and parser for a field type."""
 
-    write: Callable[[Any], str]
-    read: Callable[[str], Any]
+    serialize: Callable[[Any], str]
+    parse: Callable[[str], Any]
 
 
 def _optional_codec(codec: _FieldCodec) -> _FieldCodec:
     return _FieldCodec(
-        lambda value: NONE_PLACEHOLDER if value is None else codec.write(value),
-        lambda token: None if token == NONE_PLACEHOLDER else codec.read(token),
+        lambda value: NONE_PLACEHOLDER if value is None else codec.serialize(value),
+        lambda token: None if token == NONE_PLACEHOLDER else codec.parse(token),
     )
 
 
@@ -73,7 +73,7 @@ _VERSION_CODEC: Final = _FieldCodec(
 _TERM_ENDS_CODEC: Final = _FieldCodec(
     lambda ends: ",".join(map(encode_number_pair, ends)) or NONE_PLACEHOLDER,
     lambda token: tuple(
-        _POSITION_CODEC.read(each) for each in token.split(",") if token != NONE_PLACEHOLDER
+        _POSITION_CODEC.parse(each) for each in token.split(",") if token != NONE_PLACEHOLDER
     ),
 )
 
@@ -116,7 +116,7 @@ def encode_message(message: BusMessage) -> str:
     """Encode a message as space-separated fields."""
     name = _WIRE_NAMES[type(message)]
     values = map(message.__getattribute__, message.__match_args__)
-    writers = (codec.write for codec in _MESSAGE_FORMATS[name][1])
+    writers = (codec.serialize for codec in _MESSAGE_FORMATS[name][1])
     return " ".join([name, *map(call, writers, values)])
 
 
@@ -125,7 +125,7 @@ def parse_message(text: str) -> BusMessage:
     name, *tokens = text.split(" ")
     if name not in _MESSAGE_FORMATS:
         raise ValueError(f"unknown message type: {name[:40]!r}")
-    readers = [codec.read for codec in _MESSAGE_FORMATS[name][1]]
+    readers = [codec.parse for codec in _MESSAGE_FORMATS[name][1]]
     if len(tokens) != len(readers):
         raise ValueError(f"{name} needs {len(readers)} values, not {len(tokens)}")
     return _MESSAGE_FORMATS[name][0](*map(call, readers, tokens))

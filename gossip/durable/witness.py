@@ -50,11 +50,11 @@ class WitnessState:
     """A witness's state for one shard, which must be persisted before it replies."""
 
     #: The record that appointed it.
-    since: ConfigVersion = NEVER_APPOINTED
-    promised: int = 0
+    appointed_in_version: ConfigVersion = NEVER_APPOINTED
+    promised_term: int = 0
     #: The number of the last update in this term.
     update_number: int = 0
-    ahead: NodeId | None = None
+    ahead_node_id: NodeId | None = None
 
 
 def handle_as_witness(
@@ -65,26 +65,31 @@ def handle_as_witness(
         case VoteRequest(witness_appointed_in=ConfigVersion() as appointed_in) if may_vote(
             witness_state, sender, appointed_in
         ):
-            if not has_voted(witness_state.promised, message.term):
+            if not has_voted(witness_state.promised_term, message.term):
                 witness_state = WitnessState(
                     appointed_in, message.term, 0, _ahead_node_id(witness_state, appointed_in)
                 )
             elif not message.is_pre_vote:
                 return witness_state, None
-            return witness_state, Vote(message.term, witness_state.promised)
+            return witness_state, Vote(message.term, witness_state.promised_term)
         case WitnessUpdate() if is_update_current(witness_state, message):
             witness_state = WitnessState(
-                message.witness_appointed_in, message.term, message.number, message.ahead
+                message.witness_appointed_in,
+                message.term,
+                message.update_number,
+                message.ahead_node_id,
             )
-            return witness_state, WitnessAck(message.term, message.number)
-        case WitnessUpdate() if message.term < witness_state.promised:
-            return witness_state, HigherTerm(witness_state.promised)
+            return witness_state, WitnessAck(message.term, message.update_number)
+        case WitnessUpdate() if message.term < witness_state.promised_term:
+            return witness_state, HigherTerm(witness_state.promised_term)
     return witness_state, None
 
 
 def _ahead_node_id(witness_state: WitnessState, appointed_in: ConfigVersion) -> NodeId | None:
     """Return the member that may be ahead. After a new appointment, neither is."""
-    return witness_state.ahead if appointed_in == witness_state.since else None
+    return (
+        witness_state.ahead_node_id if appointed_in == witness_state.appointed_in_version else None
+    )
 
 
 def may_vote(witness_state: WitnessState, candidate: NodeId, appointed_in: ConfigVersion) -> bool:
@@ -95,16 +100,16 @@ def may_vote(witness_state: WitnessState, candidate: NodeId, appointed_in: Confi
 
 
 def is_current_appointment(witness_state: WitnessState, appointed_in: ConfigVersion) -> bool:
-    """Return whether `since` refers to the current appointment or a later one."""
-    return appointed_in >= witness_state.since
+    """Return whether `appointed_in_version` refers to the current appointment or a later one."""
+    return appointed_in >= witness_state.appointed_in_version
 
 
 def is_update_current(witness_state: WitnessState, update: WitnessUpdate) -> bool:
     """Return whether an update is at least as recent as the witness's state."""
-    known = witness_state.promised, witness_state.update_number
+    known = witness_state.promised_term, witness_state.update_number
     return (
         is_current_appointment(witness_state, update.witness_appointed_in)
-        and (update.term, update.number) >= known
+        and (update.term, update.update_number) >= known
     )
 
 
@@ -119,11 +124,13 @@ def on_tick(turn: MemberTurn) -> None:
     partner = other_member_progress(turn)
     must_probe = False
     if is_lagging(turn, partner) or is_stopping(partner):
-        must_probe = not is_stopping(partner) and _must_probe_witness(turn, witness.since)
+        must_probe = not is_stopping(partner) and _must_probe_witness(
+            turn, witness.appointed_in_version
+        )
         if not must_probe:
-            _update_witness(turn, state.node_id, witness.since)
+            _update_witness(turn, state.node_id, witness.appointed_in_version)
     elif has_partner_caught_up(turn, partner) and not is_catching_up(partner):
-        _update_witness(turn, None, witness.since)
+        _update_witness(turn, None, witness.appointed_in_version)
     if primary_state.witness_update is not None and (
         must_probe or not primary_state.is_witness_acked
     ):
@@ -148,7 +155,7 @@ def _must_probe_witness(turn: MemberTurn, appointed_in: ConfigVersion) -> bool:
 
 def has_partner_caught_up(turn: MemberTurn, partner: FollowerProgress) -> bool:
     """Return whether the other member has everything that was committed without it."""
-    return partner.match_offset >= turn.primary_state.committed and may_commit(
+    return partner.match_offset >= turn.primary_state.commit_offset and may_commit(
         turn, partner.match_offset
     )
 
@@ -169,7 +176,7 @@ def _update_witness(
 def on_witness_ack(turn: MemberTurn, sender: NodeId, message: WitnessAck) -> None:
     """Handle the witness's confirmation that it has saved an update."""
     state, primary_state = turn.state, turn.state.primary_state
-    if primary_state is None or (message.term, message.number) != (
+    if primary_state is None or (message.term, message.update_number) != (
         state.term,
         primary_state.witness_update_number,
     ):

@@ -18,22 +18,22 @@ class ConsentPromise:
     """The actor that this node last consented to, and when that consent expires."""
 
     actor_id: NodeId = ""
-    until: int = 0
+    expires_at: int = 0
 
-    def give(self, actor_id: NodeId, now: int, timeout_ms: int) -> bool:
+    def try_grant(self, actor_id: NodeId, now: int, timeout_ms: int) -> bool:
         """Consent unless this node is bound to another actor, and return whether it did."""
         if is_promised_to_other_actor(self, actor_id, now):
             return False
-        self.actor_id, self.until = actor_id, now + timeout_ms
+        self.actor_id, self.expires_at = actor_id, now + timeout_ms
         return True
 
     def release(self, actor_id: NodeId) -> None:
         if actor_id == self.actor_id:
-            self.until = 0
+            self.expires_at = 0
 
 
 def is_promised_to_other_actor(promise: ConsentPromise, actor_id: NodeId, now: int) -> bool:
-    return now < promise.until and promise.actor_id != actor_id
+    return now < promise.expires_at and promise.actor_id != actor_id
 
 
 @define

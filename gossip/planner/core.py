@@ -16,10 +16,10 @@ from ...slots.planner.shape import (
     AWAITS_RESTORE_WARNING,
     FailedStep,
     Member,
+    NodeAvailability,
     NodeReport,
     Plan,
     PlanState,
-    Presence,
     Shape,
     Step,
     StepKind,
@@ -48,9 +48,9 @@ MANUAL_CHANGE_PAUSE_MS: Final = 600_000
 #: A step that is still pending after this many attempts is skipped for `SKIP_FAILED_STEP_MS`.
 MAX_STEP_ATTEMPTS: Final = 3
 SKIP_FAILED_STEP_MS: Final = 60_000
-_RETRY_MS: Final = 1_000
+_STEP_RETRY_MS: Final = 1_000
 #: New links are often replaced at first. Absences this short don't count as instability.
-_BRIEF_ABSENCE_MS: Final = 1_000
+_IGNORED_NODE_ABSENCE_MS: Final = 1_000
 _DISCOVERY_INTERVAL_MS: Final = 200
 _IDLE_SLEEP_MS: Final = 2_450
 _EMPTY_REPORT: Final = NodeReport()
@@ -60,7 +60,7 @@ _IDLE_STATES: Final = (PlanState.DONE, PlanState.OFF)
 class _ManualChange(NamedTuple):
     """A client's change, which pauses planning until a deadline or a new declaration."""
 
-    until: int
+    planning_paused_until: int
     declaration: Declaration | None
 
 
@@ -75,18 +75,22 @@ class _StepAttempts(NamedTuple):
     """This node's consecutive attempts to perform a step."""
 
     step: Step
-    number: int
+    attempt_count: int
     last_at: int
 
 
-def needs_no_consent(step: Step, report: NodeReport, waited_ms: int, timeout_ms: int) -> bool:
+def may_proceed_without_consent(
+    step: Step, report: NodeReport, waited_ms: int, timeout_ms: int
+) -> bool:
     """Return whether a step may proceed without consent after waiting for it.
 
     Adding an empty node to a shard can't destroy data. Allowing it keeps a rolling upgrade going
     even if two versions compute different plans.
     """
     is_harmless = (
-        step.verb is StepKind.FOLLOW and len(step.required_consent_ids) == 1 and not report.has_keys
+        step.kind is StepKind.REPLICATE
+        and len(step.required_consent_ids) == 1
+        and not report.has_keys
     )
     return is_harmless and waited_ms >= 2 * timeout_ms
 
@@ -104,12 +108,12 @@ class Planner:
     ) -> None:
         self._host = host
         self._settings = settings
-        self._decide = decide
+        self._plan_function = decide
         #: The configured shape only applies to a new cluster.
         self.declaration = saved
         self.plan = Plan(PlanState.WAITING, "the node is starting")
-        self._promise = ConsentPromise()
-        self.search = Discovery(host, self._promise, settings)
+        self._consent_promise = ConsentPromise()
+        self.discovery = Discovery(host, self._consent_promise, settings)
         self._last_discovery_at = self._silent_nodes_compared_at = now - IDLE_PROBE_INTERVAL_MS
         # The state of the other nodes.
         self._peer_list: tuple[Peer, ...] = ()
@@ -119,12 +123,12 @@ class Planner:
         self._members: dict[NodeId, Member] = {}
         self._absent_ids: set[NodeId] = set()
         #: The members that have changed since the last plan.
-        self._changed_ids: set[NodeId] = set()
-        self._view: PlannerInput | None = None
-        self._missing_since: int | None = None
-        self._stable_at = now if saved is None else now + 2 * settings.node_timeout_ms
+        self._changed_member_ids: set[NodeId] = set()
+        self._planner_input: PlannerInput | None = None
+        self._member_missing_since: int | None = None
+        self._membership_stable_at = now if saved is None else now + 2 * settings.node_timeout_ms
         # The status that this node reports.
-        self._status: Status | None = None
+        self._own_status: Status | None = None
         self._new_links: list[LinkId] = []
         #: The new links from nodes that aren't in a shard, and may have just joined.
         self._new_spare_links: list[LinkId] = []
@@ -134,12 +138,12 @@ class Planner:
         self._proposals: dict[NodeId, tuple[int, Proposal]] = {}
         self._consent_round: ConsentRound | None = None
         self._step_planned_at = now
-        self._attempts: _StepAttempts | None = None
+        self._step_attempts: _StepAttempts | None = None
 
     # ---- operators ----
 
     def configure(self, settings: Settings) -> None:
-        self._settings = self.search.settings = settings
+        self._settings = self.discovery.settings = settings
 
     def set_shape(self, shape: Shape | None) -> bool:
         """Set the shape (CLUSTER SHAPE). Return False if this node has no cluster yet."""
@@ -156,9 +160,9 @@ class Planner:
         old = self.declaration
         assert old is not None
         new = old._replace(version=old.version + 1, author_id=self._host.node_id)
-        self._adopt_declaration(new._replace(retired_names=tuple(sorted(names))))
+        self._adopt_declaration(new._replace(retired_node_names=tuple(sorted(names))))
 
-    def end_restore(self) -> None:
+    def stop_awaiting_restore(self) -> None:
         """Stop waiting for a restore, permanently (CLUSTER RESTORE END)."""
         if self.declaration is not None and self.declaration.awaits_restore:
             self._adopt_declaration(self.declaration._replace(awaits_restore=False))
@@ -172,7 +176,7 @@ class Planner:
         found = (
             []
             if declaration is None
-            else self.search.other_cluster_warnings(declaration, self._peers)
+            else self.discovery.other_cluster_warnings(declaration, self._peers)
         )
         if declaration is not None and declaration.awaits_restore:
             found.append(AWAITS_RESTORE_WARNING)
@@ -187,8 +191,8 @@ class Planner:
     def split_cluster_error(self) -> str | None:
         """Return an error message if `cluster-join` leads to another cluster, otherwise None."""
         if self.declaration is not None and self.is_isolated_with_data:
-            return self.search.cannot_join_error(self.declaration, self._peers)
-        return self.search.split
+            return self.discovery.cannot_join_error(self.declaration, self._peers)
+        return self.discovery.split_cluster_error
 
     @property
     def members(self) -> Collection[Member]:
@@ -197,16 +201,17 @@ class Planner:
 
     def needed_node_names(self) -> list[str] | None:
         """Return the names of the nodes that hold or may soon receive data, or None if unknown."""
-        view, members = self._view, self._members.values()
+        view, members = self._planner_input, self._members.values()
         if (
             view is None
             or view.unassigned_slots
-            or any(m.presence is Presence.UNKNOWN for m in members)
+            or any(m.availability is NodeAvailability.STATUS_UNKNOWN for m in members)
         ):
             return None
         # Slots may still be migrating to a spare because of the previous shape.
         is_changing = any(
-            node.report.is_busy or self._statuses[node.node_id][1].declaration != self.declaration
+            node.report.is_changing_slots_or_role
+            or self._statuses[node.node_id][1].declaration != self.declaration
             for node in members
             if node.is_up and node.node_id in self._statuses
         )
@@ -218,10 +223,10 @@ class Planner:
     def on_probe(self, sender: NodeId, address: Address, probe: Probe, now: int) -> Identity | None:
         """Return the reply to a probe, or None while the node's state is undetermined."""
         if self.declaration is None and not self._is_unconfigured(
-            self._host.local(), self._host.peers()
+            self._host.local_status(), self._host.peers()
         ):
             return None
-        identity = self.search.on_probe(sender, address, probe, self.declaration, now)
+        identity = self.discovery.on_probe(sender, address, probe, self.declaration, now)
         return identity._replace(
             is_isolated_with_data=self.is_isolated_with_data,
             has_all_slots=not self._host.unassigned_slots(),
@@ -235,7 +240,7 @@ class Planner:
                 if ours is not None and message.declaration.is_other_cluster_than(ours):
                     return
                 self._statuses[sender] = (link_id, message)
-                self._changed_ids.add(sender)
+                self._changed_member_ids.add(sender)
                 # Reject huge version jumps: at the maximum version, no new shape could be set,
                 # saved or sent.
                 max_version = (ours.version if ours else 0) + MAX_EPOCH_INCREASE
@@ -245,7 +250,7 @@ class Planner:
                     self._adopt_declaration(merged)
             case Proposal(step=None):
                 self._proposals.pop(sender, None)
-                self._promise.release(sender)
+                self._consent_promise.release(sender)
             case Proposal():
                 self._proposals[sender] = (now, message)
             case Consent(sent_at) if (
@@ -263,11 +268,11 @@ class Planner:
                 pass  # Probes use separate connections, and late consent is ignored.
 
     def _adopt_declaration(self, declaration: Declaration) -> None:
-        self._host.save(declaration)
+        self._host.save_declaration(declaration)
         self.declaration = declaration
         self._skipped_step = None
         self.plan = Plan(PlanState.WAITING, "the shape has just been set")
-        self._view = None
+        self._planner_input = None
 
     def _send(self, node_id: NodeId, message: Message) -> None:
         peer = self._peers.get(node_id)
@@ -283,17 +288,17 @@ class Planner:
     # ---- the timer ----
 
     @property
-    def sleep_ms(self) -> int:
+    def max_tick_delay_ms(self) -> int:
         """How long ticks may be skipped, unless a message arrives or the bus state changes.
 
         Every step is preceded by one of those events, so statuses are current when it matters.
         """
-        is_searching = bool(self._absent_ids) or self.search.has_pending_work
+        is_searching = bool(self._absent_ids) or self.discovery.has_pending_work
         return _IDLE_SLEEP_MS if self.plan.state in _IDLE_STATES and not is_searching else 0
 
     def tick(self, now: int) -> None:
         """Call this about every 100 ms."""
-        local = self._host.local()
+        local = self._host.local_status()
         self._refresh_peers(now)
         if self.declaration is None:
             self._initialize_declaration(local, now)
@@ -307,7 +312,7 @@ class Planner:
         if self._try_execute_step(local, now):
             # Other nodes must see the step's effect before they consent to the next step.
             self._refresh_peers(now)
-            self._send_status(self._host.local(), declaration, now)
+            self._send_status(self._host.local_status(), declaration, now)
             self._end_consent_round()
 
     def _is_unconfigured(self, local: LocalStatus, peers: tuple[Peer, ...]) -> bool:
@@ -316,13 +321,13 @@ class Planner:
     def _initialize_declaration(self, local: LocalStatus, now: int) -> None:
         node_id = self._host.node_id
         if self._is_unconfigured(local, self._peer_list):
-            found = self.search.join_or_create_cluster(now)
+            found = self.discovery.join_or_create_cluster(now)
             if isinstance(found, Plan):
                 self.plan = found
             else:
                 self.declaration = found
                 # Consent to create a cluster is no longer needed.
-                self._promise.release(self._promise.actor_id)
+                self._consent_promise.release(self._consent_promise.actor_id)
                 self._refresh_peers(now)
         elif not local.is_loading:
             # A manually created cluster is left unchanged until it is given a shape. All members
@@ -339,7 +344,7 @@ class Planner:
         self._peer_list = peers
         for peer in compress(peers, is_new):
             old, self._peers[peer.node_id] = self._peers.get(peer.node_id), peer
-            self._changed_ids.add(peer.node_id)
+            self._changed_member_ids.add(peer.node_id)
             if peer.inbound_link_id is not None and (
                 old is None or old.inbound_link_id != peer.inbound_link_id
             ):
@@ -354,27 +359,31 @@ class Planner:
             return
         for node_id in self._peers.keys() - {peer.node_id for peer in peers}:
             del self._peers[node_id]
-            self._changed_ids.add(node_id)
+            self._changed_member_ids.add(node_id)
             self._statuses.pop(node_id, None)
             self._silent_since.pop(node_id, None)
 
     def _send_status(self, local: LocalStatus, declaration: Declaration, now: int) -> None:
         myself, report = self._peers[self._host.node_id], local.report
         change, skipped = self._manual_change, self._skipped_step
-        if change is not None and now < change.until and change.declaration == declaration:
+        if (
+            change is not None
+            and now < change.planning_paused_until
+            and change.declaration == declaration
+        ):
             report = report._replace(has_recent_manual_change=True)
         if skipped is not None and now < skipped.until:
             report = report._replace(failed_step=skipped.failed_step)
         is_up = not (local.is_loading or local.is_stopping)
-        name, slot_count = self._settings.name, len(myself.slots)
+        name, slot_count = self._settings.node_name, len(myself.slots)
         status = Status(name, declaration, myself.primary_id, slot_count, is_up, report)
         if self._new_spare_links and self._silent_since:
             # This precedes the status, or a new spare would report that no node is missing.
             self._host.send(self._new_spare_links, SilentNodes(self._silent_nodes()))
-        if status != self._status:
-            self._status = status
+        if status != self._own_status:
+            self._own_status = status
             self._statuses[myself.node_id] = (None, status)
-            self._changed_ids.add(myself.node_id)
+            self._changed_member_ids.add(myself.node_id)
             self._broadcast(status)
         elif self._new_links:
             self._host.send(self._new_links, status)
@@ -387,12 +396,16 @@ class Planner:
 
     # ---- planning ----
 
-    def _presence_of_silent_node(self, since: int, now: int) -> Presence:
+    def _presence_of_silent_node(self, since: int, now: int) -> NodeAvailability:
         # The node had already been unresponsive for one timeout when this was detected.
         timeout_ms = self._settings.node_timeout_ms
-        if now - since + timeout_ms >= self._settings.replace_after_ms:
-            return Presence.OVERDUE
-        return Presence.LONG_SILENT if now - since >= 2 * timeout_ms else Presence.SILENT
+        if now - since + timeout_ms >= self._settings.replace_lost_node_after_ms:
+            return NodeAvailability.DUE_FOR_REPLACEMENT
+        return (
+            NodeAvailability.LONG_UNRESPONSIVE
+            if now - since >= 2 * timeout_ms
+            else NodeAvailability.UNRESPONSIVE
+        )
 
     def _build_member(self, peer: Peer, now: int) -> Member:
         link_id, status = self._statuses.get(peer.node_id, (None, None))
@@ -400,32 +413,34 @@ class Planner:
         is_myself = peer.node_id == self._host.node_id
         if peer.is_silent:
             presence = self._presence_of_silent_node(self._silent_since[peer.node_id], now)
-        elif peer.link_id is None and not is_myself:
-            presence = Presence.AWAY
-        elif status is None or link_id != peer.link_id:
-            presence = Presence.UNKNOWN
+        elif peer.outbound_link_id is None and not is_myself:
+            presence = NodeAvailability.BRIEFLY_UNAVAILABLE
+        elif status is None or link_id != peer.outbound_link_id:
+            presence = NodeAvailability.STATUS_UNKNOWN
         else:
             report, slots = status.report, peer.slots
             if (status.primary_id, status.slot_count) != (peer.primary_id, len(slots)):
-                report = report._replace(is_busy=True)
+                report = report._replace(is_changing_slots_or_role=True)
             # Treat the node as the owner of its slots until the bus reports a new owner.
             primary_id = peer.primary_id if slots else status.primary_id
-            presence = Presence.UP if status.is_up else Presence.AWAY
-            member = Member(peer.node_id, name, primary_id, slots, presence, report, peer.offset)
-            return member._replace(is_extra_voter=peer.is_extra_voter)
+            presence = NodeAvailability.UP if status.is_up else NodeAvailability.BRIEFLY_UNAVAILABLE
+            member = Member(
+                peer.node_id, name, primary_id, slots, presence, report, peer.replication_offset
+            )
+            return member._replace(is_voter_without_slots=peer.is_slotless_voter)
         # Ignore its last status: some nodes don't have it, and all must compute the same plan.
         member = Member(peer.node_id, name, peer.primary_id, peer.slots, presence, _EMPTY_REPORT)
-        return member._replace(is_extra_voter=peer.is_extra_voter)
+        return member._replace(is_voter_without_slots=peer.is_slotless_voter)
 
     def _make_plan(self, declaration: Declaration, now: int) -> None:
         members, has_changed = self._members, False
         for node_id, since in self._silent_since.items():
             if node_id in members and members[
                 node_id
-            ].presence is not self._presence_of_silent_node(since, now):
-                self._changed_ids.add(node_id)
-        has_new = not members.keys() >= self._changed_ids
-        for node_id in self._changed_ids:
+            ].availability is not self._presence_of_silent_node(since, now):
+                self._changed_member_ids.add(node_id)
+        has_new = not members.keys() >= self._changed_member_ids
+        for node_id in self._changed_member_ids:
             old, peer = members.get(node_id), self._peers.get(node_id)
             self._absent_ids.discard(node_id)
             if peer is None:
@@ -435,34 +450,34 @@ class Planner:
                 if not members[node_id].is_up:
                     self._absent_ids.add(node_id)
             has_changed = has_changed or members.get(node_id) != old
-        self._changed_ids.clear()
+        self._changed_member_ids.clear()
         if has_new:
             self._members = members = dict(sorted(members.items()))
         if declaration.shape is None:
             self.plan = Plan(PlanState.OFF, "no shape is set, so only node discovery is active")
             return
-        is_stable, view = self._is_stable(now), self._view
-        if has_changed or view is None or view.is_stable != is_stable:
+        is_stable, view = self._is_membership_stable(now), self._planner_input
+        if has_changed or view is None or view.is_membership_stable != is_stable:
             unassigned, count = self._host.unassigned_slots(), self._settings.slots_per_step
-            shape, retired = declaration.shape, declaration.retired_names
-            self._view = PlannerInput(
+            shape, retired = declaration.shape, declaration.retired_node_names
+            self._planner_input = PlannerInput(
                 tuple(members.values()), shape, unassigned, is_stable, count, retired
             )
-            plan = self._decide(self._view)
+            plan = self._plan_function(self._planner_input)
             if plan.step != self.plan.step:
                 self._step_planned_at = now
             self.plan = plan
 
-    def _is_stable(self, now: int) -> bool:
+    def _is_membership_stable(self, now: int) -> bool:
         """Return whether no member has been missing recently. Joining nodes don't count."""
-        missing_ids = self.plan.missing_ids
+        missing_ids = self.plan.down_node_ids
         if not any(each in self._statuses or each in self._silent_since for each in missing_ids):
-            self._missing_since = None
-        elif self._missing_since is None:
-            self._missing_since = now
-        elif now - self._missing_since >= _BRIEF_ABSENCE_MS:
-            self._stable_at = now + 2 * self._settings.node_timeout_ms
-        return now >= self._stable_at
+            self._member_missing_since = None
+        elif self._member_missing_since is None:
+            self._member_missing_since = now
+        elif now - self._member_missing_since >= _IGNORED_NODE_ABSENCE_MS:
+            self._membership_stable_at = now + 2 * self._settings.node_timeout_ms
+        return now >= self._membership_stable_at
 
     def _run_discovery(self, declaration: Declaration, now: int) -> None:
         # As long as steps keep making progress, all nodes agree on the membership.
@@ -477,15 +492,15 @@ class Planner:
         if not (
             is_due
             or (
-                self.search.has_pending_work
+                self.discovery.has_pending_work
                 and now - self._last_discovery_at >= _DISCOVERY_INTERVAL_MS
             )
         ):
             return
         self._last_discovery_at = now
         present_peers = [peer for peer in self._peer_list if peer.node_id not in self._absent_ids]
-        addresses = {peer.address for peer in present_peers if peer.link_id is not None}
-        self.search.discover_members(declaration, self._peers, addresses, pause_ms, now)
+        addresses = {peer.address for peer in present_peers if peer.outbound_link_id is not None}
+        self.discovery.discover_members(declaration, self._peers, addresses, pause_ms, now)
         others = [peer for peer in present_peers if peer.inbound_link_id is not None]
         if is_due:
             self._silent_nodes_compared_at = now
@@ -503,54 +518,57 @@ class Planner:
     # ---- steps ----
 
     def _process_proposals(self, now: int) -> None:
-        timeout_ms, step = self._settings.timeout_ms, self.plan.step
+        timeout_ms, step = self._settings.consent_timeout_ms, self.plan.step
         if self._consent_round is not None and self._consent_round.step != step:
             self._end_consent_round()
         for sender, (received_at, proposal) in list(self._proposals.items()):
             if now - received_at > timeout_ms // 2:
                 del self._proposals[sender]
-            elif proposal.step == step and self._promise.give(sender, now, timeout_ms):
+            elif proposal.step == step and self._consent_promise.try_grant(sender, now, timeout_ms):
                 del self._proposals[sender]
                 self._send(sender, Consent(proposal.sent_at))
 
     def _end_consent_round(self) -> None:
         if self._consent_round is not None:
             self._consent_round = None
-            self._promise.release(self._host.node_id)
+            self._consent_promise.release(self._host.node_id)
             self._broadcast(Proposal(0, None))
 
     def _try_execute_step(self, local: LocalStatus, now: int) -> bool:
         """If the next step is this node's, request consent and return whether it was performed."""
-        host, step, timeout_ms = self._host, self.plan.step, self._settings.timeout_ms
+        host, step, timeout_ms = self._host, self.plan.step, self._settings.consent_timeout_ms
         if step is None or step.actor_id != host.node_id:
             return False
-        attempts, count = self._attempts, 0
+        attempts, count = self._step_attempts, 0
         if (
             attempts is not None
             and attempts.step == step
             and now - attempts.last_at < SKIP_FAILED_STEP_MS
         ):
-            if now - attempts.last_at < _RETRY_MS:
+            if now - attempts.last_at < _STEP_RETRY_MS:
                 return False
-            count = attempts.number
+            count = attempts.attempt_count
         if count >= MAX_STEP_ATTEMPTS:
-            failed_step = FailedStep(step.verb, host.last_failure())
-            self._attempts, self._skipped_step = (
+            failed_step = FailedStep(step.kind, host.last_step_failure())
+            self._step_attempts, self._skipped_step = (
                 None,
                 _SkippedStep(now + SKIP_FAILED_STEP_MS, failed_step),
             )
             return False
         if self._consent_round is None or now - self._consent_round.sent_at > timeout_ms // 2:
             self._end_consent_round()
-            if self._promise.give(host.node_id, now, timeout_ms):
+            if self._consent_promise.try_grant(host.node_id, now, timeout_ms):
                 self._consent_round = ConsentRound(step, now, {host.node_id})
                 self._broadcast(Proposal(now, step))
         may_act = self._consent_round is not None and has_consent(self._consent_round, self.plan)
         if not (
-            may_act or needs_no_consent(step, local.report, now - self._step_planned_at, timeout_ms)
+            may_act
+            or may_proceed_without_consent(
+                step, local.report, now - self._step_planned_at, timeout_ms
+            )
         ):
             return False
-        self._attempts = _StepAttempts(step, count + 1, now)
+        self._step_attempts = _StepAttempts(step, count + 1, now)
         host.execute_step(step, self.plan.reason)
         return True
 

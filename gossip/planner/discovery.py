@@ -76,7 +76,7 @@ class Discovery:
 
     def __init__(self, host: PlannerHost, promise: ConsentPromise, settings: Settings) -> None:
         self._host = host
-        self._promise = promise
+        self._consent_promise = promise
         self.settings = settings
         self._resolved_addresses: dict[Address, None] = {}
         #: Why the list of resolved addresses may be incomplete.
@@ -87,7 +87,7 @@ class Discovery:
         #: detected.
         self._other_cluster_seen_at: dict[Address, int] = {}
         #: An error message if one host name is proven to resolve to two clusters, otherwise None.
-        self.split: str | None = None
+        self.split_cluster_error: str | None = None
         self._own_addresses: set[Address] = set()
         self._replies: dict[Address, ProbeReply] = {}
         #: When each address was last probed or last replied.
@@ -95,15 +95,15 @@ class Discovery:
         #: The number of probes that each address has been sent since its last sign of life.
         self._unanswered_probe_counts: dict[Address, int] = {}
         #: The end of the current rate limit window, and the number of probes left in it.
-        self._probe_rate_limit = (0, 0)
+        self._probe_window_end_and_budget = (0, 0)
         self._resolved_at: int | None = None
         #: When this node requested consent to create a cluster.
         self._consent_requested_at: int | None = None
-        self._unasked_addresses: set[Address] = set()
+        self._addresses_to_ask_for_consent: set[Address] = set()
         self._consenting_ids: set[NodeId] = set()
         #: Extra time to wait for that consent, to allow for slow nodes.
-        self._extra_consent_ms = 0
-        self._met_at: dict[Address, int] = {}
+        self._extra_consent_wait_ms = 0
+        self._meet_sent_at: dict[Address, int] = {}
         #: Whether `discover_members` has new work and should run before its next interval.
         self.has_pending_work = True
 
@@ -119,7 +119,7 @@ class Discovery:
         self, sender: NodeId, address: Address, probe: Probe, ours: Declaration | None, now: int
     ) -> Identity:
         """Answer a probe. The sender is unauthenticated, so it is only probed in return."""
-        timeout_ms = self.settings.timeout_ms
+        timeout_ms = self.settings.consent_timeout_ms
         self._unanswered_probe_counts.pop(address, None)
         # Ignore return probes, or two unrelated nodes would keep probing each other forever.
         is_inbound_prober = sender != self._host.node_id and not probe.is_return_probe
@@ -136,32 +136,40 @@ class Discovery:
             and ours is None
             and not self._declarations_at(self._replies)
         )
-        binding_ms = timeout_ms + min(probe.extra_consent_ms, self._max_extra_consent_ms)
-        consents = consents and self._promise.give(sender, now, binding_ms)
+        binding_ms = timeout_ms + min(
+            probe.extra_consent_duration_ms, self._max_extra_consent_wait_ms
+        )
+        consents = consents and self._consent_promise.try_grant(sender, now, binding_ms)
         settings = self.settings
-        return Identity(probe.sent_at, settings.name, ours, consents, settings.seeds_checksum)
+        return Identity(probe.sent_at, settings.node_name, ours, consents, settings.seeds_checksum)
 
     def _has_same_seeds(self, message: Probe | Identity) -> bool:
         return message.seeds_checksum in (0, self.settings.seeds_checksum)
 
     @property
-    def _max_extra_consent_ms(self) -> int:
+    def _max_extra_consent_wait_ms(self) -> int:
         """The time needed for an outstanding probe to end and the next one to be answered."""
         return 2 * self.settings.probe_timeout_ms
 
-    def on_identity(self, sender: NodeId, address: Address, identity: Identity, now: int) -> None:
+    def on_probe_reply(
+        self, sender: NodeId, address: Address, identity: Identity, now: int
+    ) -> None:
         """Record the reply to a probe."""
         if sender == self._host.node_id:
             self._own_addresses.add(address)
-        elif 0 <= now - identity.sent_at <= self.settings.probe_timeout_ms:
+        elif 0 <= now - identity.probe_sent_at <= self.settings.probe_timeout_ms:
             self._unanswered_probe_counts.pop(address, None)
             if address in self._probed_at:
                 self._probed_at[address] = now
             asked_at = self._consent_requested_at
-            if identity.consents and asked_at is not None and identity.sent_at >= asked_at:
+            if (
+                identity.consents_to_new_cluster
+                and asked_at is not None
+                and identity.probe_sent_at >= asked_at
+            ):
                 self._consenting_ids.add(sender)
             known = self._replies.get(address)
-            if known is None or known.identity.sent_at <= identity.sent_at:
+            if known is None or known.identity.probe_sent_at <= identity.probe_sent_at:
                 self._replies[address] = ProbeReply(sender, identity, now)
                 self.has_pending_work = True
 
@@ -179,7 +187,7 @@ class Discovery:
         `connected_addresses`.
         """
         # A member that is connected but sends no status may have forgotten this node.
-        linked = [peer.address for peer in peers.values() if peer.link_id is not None]
+        linked = [peer.address for peer in peers.values() if peer.outbound_link_id is not None]
         to_probe = [
             each
             for each in self._candidate_addresses(now, linked, interval_ms)
@@ -189,10 +197,10 @@ class Discovery:
         self._detect_split_cluster(self._other_complete_clusters(declaration, peers), now)
         for address, answer in self._replies.items():
             peer = peers.get(answer.node_id)
-            is_new = self._met_at.get(address) != answer.identity.sent_at
+            is_new = self._meet_sent_at.get(address) != answer.identity.probe_sent_at
             if is_new and is_from_own_cluster(answer, declaration, peers):
-                self._met_at[address] = answer.identity.sent_at
-                if peer is None or (peer.link_id is None and peer.address != address):
+                self._meet_sent_at[address] = answer.identity.probe_sent_at
+                if peer is None or (peer.outbound_link_id is None and peer.address != address):
                     self._host.meet(address, answer.node_id)
 
     def _other_cluster_addresses(
@@ -246,9 +254,9 @@ class Discovery:
             ),
             None,
         )
-        self.split = None
+        self.split_cluster_error = None
         if rival is not None:
-            self.split = (
+            self.split_cluster_error = (
                 "cluster-join leads to two clusters: this one and the one at "
                 f"{_format_address(rival)}; stop the nodes of one cluster, or give each cluster "
                 "its own host name"
@@ -272,7 +280,7 @@ class Discovery:
         resolved = [
             address for address in self._resolved_addresses if address not in self._own_addresses
         ]
-        if (first := self._discovery_delegate(resolved)) is not None:
+        if (first := self._pick_delegate_address(resolved)) is not None:
             text = f"waiting for {self._replies[first].identity.name} to create or join a cluster"
             self._probe_due_addresses([first], FAST_PROBE_INTERVAL_MS, now)
             return Plan(PlanState.WAITING, f"{text}; run CLUSTER PLAN on that node for details")
@@ -291,11 +299,13 @@ class Discovery:
             )
         for address, declaration in found.items():
             answer = self._replies[address]
-            is_fresh = now - answer.received_at <= self.settings.timeout_ms // 2
+            is_fresh = now - answer.received_at <= self.settings.consent_timeout_ms // 2
             # The node that has our consent may be creating another cluster right now.
             is_usable = is_fresh and declaration.version <= MAX_EPOCH_INCREASE
-            if is_usable and not is_promised_to_other_actor(self._promise, answer.node_id, now):
-                self._host.save(declaration)
+            if is_usable and not is_promised_to_other_actor(
+                self._consent_promise, answer.node_id, now
+            ):
+                self._host.save_declaration(declaration)
                 return declaration
         if found:
             return Plan(PlanState.WAITING, "this node is about to join a cluster")
@@ -303,7 +313,7 @@ class Discovery:
             addresses, now
         )
 
-    def _discovery_delegate(self, resolved: list[Address]) -> Address | None:
+    def _pick_delegate_address(self, resolved: list[Address]) -> Address | None:
         """Return the address of a node to delegate discovery to, or None.
 
         Without delegation, every node would probe every other node until the last one starts.
@@ -313,7 +323,7 @@ class Discovery:
         answered = [address for address in resolved if address in self._replies]
         ranks = {each: natural_sort_key(self._replies[each].identity.name) for each in answered}
         first = min(ranks, key=ranks.__getitem__, default=None)
-        is_before = first is not None and ranks[first] < natural_sort_key(self.settings.name)
+        is_before = first is not None and ranks[first] < natural_sort_key(self.settings.node_name)
         return first if is_before else None
 
     def _declarations_at(self, addresses: Collection[Address]) -> dict[Address, Declaration]:
@@ -336,7 +346,7 @@ class Discovery:
         self, addresses: list[Address], resolved: list[Address]
     ) -> Plan | None:
         """Return a plan explaining why this node can't create a cluster, or None if it can."""
-        own_name, answers = self.settings.name, self._replies
+        own_name, answers = self.settings.node_name, self._replies
         if self._resolve_error:
             return Plan(PlanState.WAITING, self._resolve_error)
         if silent := unanswered_addresses(addresses, answers):
@@ -355,7 +365,7 @@ class Discovery:
         first = [answers[address].identity.name for address in resolved if address in answers]
         first += [own_name] if len(resolved) < len(self._resolved_addresses) else []
         founder = min(first, key=natural_sort_key, default=own_name)
-        size = self.settings.shape.size
+        size = self.settings.shape.node_count
         if len(names) < size:
             text = f"a new cluster needs {size} nodes; found {len(names)}"
             return Plan(PlanState.NEEDS_NODES, text)
@@ -365,30 +375,43 @@ class Discovery:
 
     def _try_create_cluster(self, addresses: list[Address], now: int) -> Declaration | Plan:
         host, settings = self._host, self.settings
-        half_ms, busy = settings.timeout_ms // 2, self._addresses_awaiting_reply(addresses, now)
+        half_ms, busy = (
+            settings.consent_timeout_ms // 2,
+            self._addresses_awaiting_reply(addresses, now),
+        )
         if (
             self._consent_requested_at is None
-            or now - self._consent_requested_at > half_ms + self._extra_consent_ms
+            or now - self._consent_requested_at > half_ms + self._extra_consent_wait_ms
         ):
             extra_ms = 0
             if self._consent_requested_at is not None and busy:
-                extra_ms = min(2 * self._extra_consent_ms + half_ms, self._max_extra_consent_ms)
-            if not self._promise.give(host.node_id, now, settings.timeout_ms + extra_ms):
+                extra_ms = min(
+                    2 * self._extra_consent_wait_ms + half_ms, self._max_extra_consent_wait_ms
+                )
+            if not self._consent_promise.try_grant(
+                host.node_id, now, settings.consent_timeout_ms + extra_ms
+            ):
                 return Plan(PlanState.WAITING, "another node is about to create the cluster")
-            self._consent_requested_at, self._extra_consent_ms = now, extra_ms
-            self._unasked_addresses, self._consenting_ids = set(addresses), set()
+            self._consent_requested_at, self._extra_consent_wait_ms = now, extra_ms
+            self._addresses_to_ask_for_consent, self._consenting_ids = set(addresses), set()
         for address in [
-            each for each in addresses if each in self._unasked_addresses and each not in busy
+            each
+            for each in addresses
+            if each in self._addresses_to_ask_for_consent and each not in busy
         ]:
-            self._unasked_addresses.remove(address)
+            self._addresses_to_ask_for_consent.remove(address)
             self._send_probe(
                 address,
-                Probe(now, wants_to_create_cluster=True, extra_consent_ms=self._extra_consent_ms),
+                Probe(
+                    now,
+                    wants_to_create_cluster=True,
+                    extra_consent_duration_ms=self._extra_consent_wait_ms,
+                ),
                 now,
             )
         if any(answer.node_id not in self._consenting_ids for answer in self._replies.values()):
             return Plan(
-                PlanState.WORKING, f"{settings.name} creates the cluster once all nodes agree"
+                PlanState.WORKING, f"{settings.node_name} creates the cluster once all nodes agree"
             )
         # Node IDs are random, but survive a reset, so add the time to make the cluster ID unique.
         cluster_id = f"{host.node_id[:24]}{now:x}"
@@ -423,13 +446,13 @@ class Discovery:
         probed = self._probed_at
         self._probed_at = probed = {each: probed[each] for each in addresses if each in probed}
         # A reply stays valid until a later probe has timed out.
-        oldest_ms = interval_ms + self.settings.timeout_ms
+        oldest_ms = interval_ms + self.settings.consent_timeout_ms
         self._replies = {
             address: answer
             for address, answer in self._replies.items()
             if address in probed and probed[address] - answer.received_at <= oldest_ms
         }
-        self._met_at = {each: at for each, at in self._met_at.items() if each in probed}
+        self._meet_sent_at = {each: at for each, at in self._meet_sent_at.items() if each in probed}
         self._unanswered_probe_counts = {
             each: count for each, count in self._unanswered_probe_counts.items() if each in probed
         }
@@ -437,10 +460,10 @@ class Discovery:
         busy = self._addresses_awaiting_reply(due, now)
         due = [each for each in due if each not in busy]
         due.sort(key=lambda address: probed.get(address, -1))
-        until, count = self._probe_rate_limit
+        until, count = self._probe_window_end_and_budget
         if now >= until:
             until, count = now + FAST_PROBE_INTERVAL_MS, self.settings.probes_per_second
-        self._probe_rate_limit = (until, max(0, count - len(due)))
+        self._probe_window_end_and_budget = (until, max(0, count - len(due)))
         self.has_pending_work = len(due) > count
         for address in due[:count]:
             is_known = address in self._resolved_addresses or address in linked
@@ -451,7 +474,9 @@ class Discovery:
         probed_at = self._probed_at.get(address)
         doublings = min(self._unanswered_probe_counts.get(address, 1) - 1, _MAX_BACKOFF_DOUBLINGS)
         backoff_ms = min(
-            FAST_PROBE_INTERVAL_MS << doublings, self.settings.timeout_ms, IDLE_PROBE_INTERVAL_MS
+            FAST_PROBE_INTERVAL_MS << doublings,
+            self.settings.consent_timeout_ms,
+            IDLE_PROBE_INTERVAL_MS,
         )
         return probed_at is None or now - probed_at >= max(interval_ms, backoff_ms)
 

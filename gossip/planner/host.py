@@ -14,7 +14,7 @@ from ..messages import NodeId
 from .messages import Declaration, Message, Probe, SilentNode
 
 #: A round of consent takes a few ticks, even with a very short node timeout.
-_TIMEOUT_MIN_MS: Final = 2_000
+_CONSENT_TIMEOUT_MIN_MS: Final = 2_000
 _PROBE_TIMEOUT_MIN_MS: Final = 10_000
 
 
@@ -22,11 +22,11 @@ _PROBE_TIMEOUT_MIN_MS: Final = 10_000
 class Settings:
     """The configuration directives that the planner uses."""
 
-    name: str
+    node_name: str
     #: The shape of a new cluster.
     shape: Shape
     node_timeout_ms: int
-    replace_after_ms: int
+    replace_lost_node_after_ms: int
     slots_per_step: int = SLOTS_PER_STEP
     #: Each probe costs a connection and two full headers. Heartbeats discover most members anyway.
     probes_per_second: int = 16
@@ -41,9 +41,9 @@ class Settings:
         return max(2 * self.node_timeout_ms, _PROBE_TIMEOUT_MIN_MS)
 
     @property
-    def timeout_ms(self) -> int:
+    def consent_timeout_ms(self) -> int:
         """How long consent is binding. The actor may use it for half of that time."""
-        return max(self.node_timeout_ms, _TIMEOUT_MIN_MS)
+        return max(self.node_timeout_ms, _CONSENT_TIMEOUT_MIN_MS)
 
 
 class Peer(NamedTuple):
@@ -58,15 +58,15 @@ class Peer(NamedTuple):
     #: Whether it has been unresponsive for the node timeout. Refused connections aren't enough.
     is_silent: bool
     #: Its replication offset, while its primary is silent; otherwise 0.
-    offset: int
+    replication_offset: int
     #: The node's host and cluster bus port.
     address: Address
     #: The outbound link. Only messages received on this link are trusted.
-    link_id: LinkId | None
+    outbound_link_id: LinkId | None
     #: The link that the peer has opened.
     inbound_link_id: LinkId | None
     #: Whether it votes in elections although it owns no slots.
-    is_extra_voter: bool = False
+    is_slotless_voter: bool = False
 
 
 class LocalStatus(NamedTuple):
@@ -83,7 +83,7 @@ class PlannerHost(Protocol):
     @property
     def node_id(self) -> NodeId: ...
 
-    def local(self) -> LocalStatus: ...
+    def local_status(self) -> LocalStatus: ...
 
     def peers(self) -> tuple[Peer, ...]:
         """Return all members, including this node."""
@@ -94,7 +94,7 @@ class PlannerHost(Protocol):
         """Resolve the `cluster-join` host names, then call `Search.on_addresses_resolved`."""
 
     def probe(self, address: Address, probe: Probe, timeout_ms: int) -> None:
-        """Send a probe over a new connection, and pass the answer to `Search.on_identity`."""
+        """Send a probe over a new connection, and pass the answer to `Search.on_probe_reply`."""
 
     def pending_probes(self) -> Container[Address]:
         """Return the addresses whose last probe has neither been answered nor failed."""
@@ -111,7 +111,7 @@ class PlannerHost(Protocol):
     def record_unresponsive_node(self, node: SilentNode) -> None:
         """Add another member's information about an unresponsive node to the bus state."""
 
-    def save(self, declaration: Declaration) -> None:
+    def save_declaration(self, declaration: Declaration) -> None:
         """Persist the declaration, and return once it is on disk."""
 
     def create_cluster(self, declaration: Declaration) -> None:
@@ -120,5 +120,5 @@ class PlannerHost(Protocol):
     def execute_step(self, step: Step, reason: str) -> None:
         """Run the commands for a step. Each command performs its own safety checks."""
 
-    def last_failure(self) -> str:
+    def last_step_failure(self) -> str:
         """Return the reason why the last step had no effect, if known."""

@@ -19,10 +19,10 @@ class Declaration(NamedTuple):
     #: Set when a cluster is created with `cluster-await-restore`, until a backup is restored.
     awaits_restore: bool = False
     #: The names of the nodes that must hand over their data, and never receive any again.
-    retired_names: tuple[str, ...] = ()
+    retired_node_names: tuple[str, ...] = ()
 
     @property
-    def cluster_tag(self) -> int:
+    def cluster_id_hash(self) -> int:
         """The number that identifies the cluster on the bus, or 0 if the ID isn't final.
 
         At version 0, the nodes of a manually created cluster may disagree about the ID.
@@ -62,17 +62,17 @@ class Probe(NamedTuple):
     seeds_checksum: int = 0
     #: With `wants_to_create_cluster`, how much longer than usual the consent must last to allow for
     #: slow nodes.
-    extra_consent_ms: int = 0
+    extra_consent_duration_ms: int = 0
 
 
 class Identity(NamedTuple):
     """The answer to a probe."""
 
-    sent_at: int
+    probe_sent_at: int
     name: str
     #: None on a node that has never been in a cluster, and has no keys.
     declaration: Declaration | None
-    consents: bool = False
+    consents_to_new_cluster: bool = False
     seeds_checksum: int = 0
     #: See `Planner.is_isolated_with_data`.
     is_isolated_with_data: bool = False
@@ -90,7 +90,7 @@ class Identity(NamedTuple):
 class Undecided(NamedTuple):
     """The reply from a node that is still starting. It ends the probe, allowing a retry."""
 
-    sent_at: int
+    probe_sent_at: int
 
 
 # ---- between members -----------------------------------------------------------------------------
@@ -119,7 +119,7 @@ class Proposal(NamedTuple):
 class Consent(NamedTuple):
     """Consent to a proposal, which is exclusive for a node timeout or until released."""
 
-    sent_at: int
+    proposal_sent_at: int
 
 
 class SilentNode(NamedTuple):

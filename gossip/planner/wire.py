@@ -17,7 +17,7 @@ from .messages import Message
 T = TypeVar("T")
 
 MAX_STRING_CHARS: Final = 512
-_NUMBER_LIMIT: Final = 1 << 63
+_INTEGER_UPPER_BOUND: Final = 1 << 63
 _MESSAGE_CLASSES: Final[dict[str, type]] = {kind.__name__: kind for kind in get_args(Message)}
 _field_types: Final = cache(lambda kind: tuple(get_type_hints(kind).values()))
 
@@ -72,7 +72,7 @@ def _decode_value(kind: Any, value: object) -> object:
         # Strings end up in logs and in INFO, so they must be short and printable.
         if kind is str and len(value) <= MAX_STRING_CHARS and value.isprintable():
             return value
-    elif type(value) is kind and isinstance(value, int) and 0 <= value < _NUMBER_LIMIT:
+    elif type(value) is kind and isinstance(value, int) and 0 <= value < _INTEGER_UPPER_BOUND:
         return value
     raise ValueError(f"expected {kind.__name__}")
 

@@ -43,7 +43,7 @@ def split_for_sending(data: bytes | bytearray) -> Iterator[memoryview]:
 class PipelineReplies:
     """The replies to one pipeline, including error replies."""
 
-    ticket: int
+    pipeline_id: int
     replies: list[Reply]
 
 
@@ -64,9 +64,9 @@ class Channel:
         self._last_pipeline_id = 0
         #: The ticket and the expected number of replies for each pending pipeline.
         self._pending_pipelines: deque[tuple[int, int]] = deque()
-        self._replies: list[Reply] = []
+        self._partial_pipeline_replies: list[Reply] = []
 
-    def send(self, *commands: Command) -> tuple[int, bytes]:
+    def encode_pipeline(self, *commands: Command) -> tuple[int, bytes]:
         """Register a pipeline; return the ticket that identifies its answer and the
         bytes to send.
         """
@@ -88,11 +88,11 @@ class Channel:
                 continue
             if not self._pending_pipelines:
                 raise hiredis.ProtocolError("the server sent a reply without a request")
-            self._replies.append(reply)
+            self._partial_pipeline_replies.append(reply)
             pipeline_id, count = self._pending_pipelines[0]
-            if len(self._replies) == count:
+            if len(self._partial_pipeline_replies) == count:
                 self._pending_pipelines.popleft()
-                replies, self._replies = self._replies, []
+                replies, self._partial_pipeline_replies = self._partial_pipeline_replies, []
                 yield PipelineReplies(pipeline_id, replies)
 
     def _next_reply(self) -> Reply | EllipsisType:

@@ -8,7 +8,7 @@ from types import EllipsisType
 import hiredis
 
 #: Error messages may contain arbitrary bytes.
-_ERROR_ENCODING = ("utf-8", "surrogateescape")
+_ERROR_TEXT_CODEC = ("utf-8", "surrogateescape")
 
 
 class RawReader:
@@ -39,7 +39,7 @@ class RawReader:
         del self._data[: self._scanned_bytes]
         self._scanned_bytes, self._remaining_elements = 0, 1
         if raw.startswith(b"-"):
-            return hiredis.ReplyError(raw[1:-2].decode(*_ERROR_ENCODING))
+            return hiredis.ReplyError(raw[1:-2].decode(*_ERROR_TEXT_CODEC))
         return hiredis.PushNotification([raw]) if raw.startswith(b">") else raw
 
     def _skip_element(self) -> bool:
@@ -68,7 +68,7 @@ class RawReader:
 
 def encode_error(failure: hiredis.ReplyError) -> bytes:
     """Encode an error exactly as it was received."""
-    return b"-" + str(failure).encode(*_ERROR_ENCODING) + b"\r\n"
+    return b"-" + str(failure).encode(*_ERROR_TEXT_CODEC) + b"\r\n"
 
 
 def split_raw_elements(raw: bytes) -> list[bytes]:

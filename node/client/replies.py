@@ -9,26 +9,26 @@ from typing import Final, NamedTuple
 
 import hiredis
 
-_AGGREGATE_TYPE_WIDTHS: Final = {b"*": 1, b"~": 1, b">": 1, b"%": 2, b"|": 2}
+_ELEMENTS_PER_ENTRY_BY_TYPE: Final = {b"*": 1, b"~": 1, b">": 1, b"%": 2, b"|": 2}
 _SINGLE_LINE_TYPES: Final = frozenset({b"+", b"-", b",", b"(", b"#"})
 _BULK_TYPES: Final = frozenset({b"$", b"=", b"!"})
-_DEPTH_MAX: Final = 200
+_NESTING_DEPTH_MAX: Final = 200
 
 
 class TypedReply(NamedTuple):
     """A reply's type byte and value. In a map, keys and values alternate."""
 
-    kind: bytes
+    type_byte: bytes
     value: "bytes | int | tuple[TypedReply, ...] | None"
 
     def __repr__(self) -> str:
         if isinstance(self.value, tuple):
-            return f"{self.kind.decode()}[{', '.join(map(repr, self.value))}]"
-        return f"{self.kind.decode()}{self.value!r}"
+            return f"{self.type_byte.decode()}[{', '.join(map(repr, self.value))}]"
+        return f"{self.type_byte.decode()}{self.value!r}"
 
     @property
     def is_error(self) -> bool:
-        return self.kind in (b"-", b"!")
+        return self.type_byte in (b"-", b"!")
 
     @property
     def text(self) -> bytes:
@@ -86,8 +86,8 @@ class ReplyReader:
             if kind in _BULK_TYPES:
                 size = int(rest)
                 return TypedReply(kind, None if size < 0 else self._read_bulk(size))
-            if kind in _AGGREGATE_TYPE_WIDTHS and depth < _DEPTH_MAX:
-                count = int(rest) * _AGGREGATE_TYPE_WIDTHS[kind]
+            if kind in _ELEMENTS_PER_ENTRY_BY_TYPE and depth < _NESTING_DEPTH_MAX:
+                count = int(rest) * _ELEMENTS_PER_ENTRY_BY_TYPE[kind]
                 items = tuple([self._read_element(depth + 1) for _ in range(count)])
                 return TypedReply(kind, None if count < 0 else items)
         except ValueError:
@@ -97,7 +97,7 @@ class ReplyReader:
         raise hiredis.ProtocolError(f"this is not a Redis server: it replied with {line[:40]!r}")
 
     def _read_element(self, depth: int) -> TypedReply:
-        while (element := self._read(depth)).kind == b"|":
+        while (element := self._read(depth)).type_byte == b"|":
             pass
         return element
 

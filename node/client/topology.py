@@ -45,8 +45,8 @@ class Topology:
         #: stored separately to keep them cheap: during a failover, each pending request reports
         #: failures and redirects many times per second.
         self._owners: list[Address | None] = [None] * SLOT_COUNT
-        self._moved: dict[int, Address] = {}
-        self._deprioritized: set[Address] = set()
+        self._moved_slot_owners: dict[int, Address] = {}
+        self._deprioritized_nodes: set[Address] = set()
         #: The rows of the last CLUSTER SLOTS reply, including unreachable nodes.
         self._slot_ranges: list[tuple[range, list[Address]]] = []
         #: Set after a MOVED redirect, to indicate that the map should be refreshed with CLUSTER
@@ -57,28 +57,28 @@ class Topology:
         """Return the address to send a command to. Pass None for a command without keys."""
         if slot is None:
             return self._nodes[0]
-        if slot in self._moved:
-            return self._moved[slot]
+        if slot in self._moved_slot_owners:
+            return self._moved_slot_owners[slot]
         owner = self._owners[slot] if slot < SLOT_COUNT else None
-        return self._nodes[0] if owner is None or owner in self._deprioritized else owner
+        return self._nodes[0] if owner is None or owner in self._deprioritized_nodes else owner
 
-    def nodes(self, slot: int) -> list[Address]:
+    def nodes_of_slot(self, slot: int) -> list[Address]:
         """Return the primary and replicas of a slot, or an empty list before
         `update_from_cluster_slots()`.
         """
         return next((nodes for slots, nodes in self._slot_ranges if slot in slots), [])
 
     @property
-    def primaries(self) -> list[int]:
+    def first_slot_per_primary(self) -> list[int]:
         """The first slot of each primary, as of the last `update_from_cluster_slots`."""
         first: dict[Address, int] = {}
         for slots, (primary, *_) in self._slot_ranges:
             first[primary] = min(slots.start, first.get(primary, slots.start))
         return sorted(first.values())
 
-    def moved(self, slot: int, address: Address) -> None:
+    def record_moved_redirect(self, slot: int, address: Address) -> None:
         """Record a MOVED redirect."""
-        self._moved[slot] = address
+        self._moved_slot_owners[slot] = address
         if slot < SLOT_COUNT:
             self._owners[slot] = None
         if address not in self._nodes:
@@ -91,7 +91,11 @@ class Topology:
         rows = list(parse_cluster_slots(reply, host))
         if rows:
             self._slot_ranges = rows
-            self._owners, self._moved, self._deprioritized = [None] * SLOT_COUNT, {}, set()
+            self._owners, self._moved_slot_owners, self._deprioritized_nodes = (
+                [None] * SLOT_COUNT,
+                {},
+                set(),
+            )
             for slots, nodes in rows:
                 self._owners[slots.start : slots.stop] = [nodes[0]] * len(slots)
             # Keep the seeds, which may come back after all other nodes are gone. Replicas come
@@ -102,8 +106,10 @@ class Topology:
 
     def deprioritize(self, address: Address) -> None:
         """Deprioritize a node that is unreachable or cut off from its cluster."""
-        self._moved = {slot: owner for slot, owner in self._moved.items() if owner != address}
-        self._deprioritized.add(address)
+        self._moved_slot_owners = {
+            slot: owner for slot, owner in self._moved_slot_owners.items() if owner != address
+        }
+        self._deprioritized_nodes.add(address)
         if address in self._nodes:
             self._nodes.remove(address)
             self._nodes.append(address)

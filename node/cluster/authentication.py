@@ -35,7 +35,7 @@ from ...slots.address import Address
 from ..config import Config
 from ..data.propagation import encode_command
 from ..dispatch.acl.accounts import Accounts
-from ..dispatch.checks import ClusterAware
+from ..dispatch.checks import ClusterAwareClient
 from ..dispatch.context import NodeContext
 from ..dispatch.parts import NodeParts
 from ..dispatch.session import ClientFeature, Session
@@ -44,7 +44,7 @@ from .cluster import Cluster
 
 AUTH_KEYWORD: Final = b"CLUSTER-NODE"
 #: The limit for a greeting, and for each reply during the handshake.
-LINE_BYTES_MAX: Final = 2048
+HANDSHAKE_LINE_BYTES_MAX: Final = 2048
 
 #: The logins that a link can request: all permissions, or those of a client that has just
 #: connected. See also `login_for_user`.
@@ -52,7 +52,7 @@ LOGIN_AS_NODE: Final = b"node"
 LOGIN_AS_NEW_CLIENT: Final = b"new"
 _USER_LOGIN_PREFIX: Final = b"user:"
 
-_ACCEPTED: Final = b"accepted"
+_ACCEPTED_REPLY: Final = b"accepted"
 _NO_SUCH_USER: Final = b"no such user"
 _WARNING_INTERVAL_MS: Final = 60_000
 
@@ -76,15 +76,15 @@ class Greeting(NamedTuple):
     nonce: bytes
     source_id: NodeId
     target_id: NodeId
-    cluster_tag: int
+    cluster_id_hash: int
     #: The address that the source has dialed.
-    address: Address
+    dialed_address: Address
     login: bytes
 
     @classmethod
     def parse(cls, text: bytes) -> "Greeting":
         """Parse an untrusted greeting. Raise ValueError if it is malformed."""
-        if len(text) > LINE_BYTES_MAX:
+        if len(text) > HANDSHAKE_LINE_BYTES_MAX:
             raise ValueError("the greeting is too long")
         nonce, source_id, target_id, tag, host, port, login = text.split(b" ")
         address = Address(host.decode(), int(port))
@@ -94,7 +94,13 @@ class Greeting(NamedTuple):
 
     def encode(self) -> bytes:
         """Return the greeting as one argument."""
-        fields = (self.nonce.hex(), self.source_id, self.target_id, self.cluster_tag, *self.address)
+        fields = (
+            self.nonce.hex(),
+            self.source_id,
+            self.target_id,
+            self.cluster_id_hash,
+            *self.dialed_address,
+        )
         return " ".join(map(str, fields)).encode() + b" " + self.login
 
     def signing_context(self, target_tag: int) -> bytes:
@@ -110,9 +116,9 @@ class OutboundHandshake:
         self._greeting = greeting
         self._signer: Signer | None = None
         #: The address to connect to.
-        self.address = greeting.address
+        self.address = greeting.dialed_address
 
-    def begin(self) -> bytes:
+    def start_offset(self) -> bytes:
         """Return the first request."""
         return encode_command((b"AUTH", AUTH_KEYWORD, b"GREETING", self._greeting.encode()))
 
@@ -130,13 +136,13 @@ class OutboundHandshake:
         try:
             if self._signer is None:
                 return self._answer_challenge(line[1:])
-            self._signer.use(self._config.cluster_secrets)
-            verdict = self._signer.check(bytes.fromhex(line[1:].decode()))
+            self._signer.set_secrets(self._config.cluster_secrets)
+            verdict = self._signer.verify_and_unwrap(bytes.fromhex(line[1:].decode()))
         except (ValueError, SignatureError):
             verdict = b""
         if verdict == _NO_SUCH_USER:
             raise UnknownUserError(f"The user is missing or disabled on {self._greeting.target_id}")
-        if verdict != _ACCEPTED:
+        if verdict != _ACCEPTED_REPLY:
             raise self.make_error("it didn't prove that it has the cluster-secret")
         return b""
 
@@ -146,7 +152,7 @@ class OutboundHandshake:
         signer = Signer(
             self._greeting.nonce, _parse_nonce(nonce), is_outbound=True, context=context
         )
-        signer.use(self._config.cluster_secrets)
+        signer.set_secrets(self._config.cluster_secrets)
         self._signer = signer
         return encode_command((b"AUTH", AUTH_KEYWORD, b"PROOF", signer.sign(b"").hex().encode()))
 
@@ -173,7 +179,7 @@ class NodeAuthentication:
         self._context = context
         self._config = context.config
         self._accounts = accounts
-        self._core = cluster.core
+        self._gossip_core = cluster.core
         self._next_warning_ms = 0
 
     def _new_nonce(self) -> bytes:
@@ -188,7 +194,7 @@ class NodeAuthentication:
 
     def start_handshake(self, node_id: NodeId, address: Address, login: bytes) -> OutboundHandshake:
         """Start a handshake with the node that is expected at an address."""
-        own_id, tag = self._core.node_id, self._core.state.cluster_tag
+        own_id, tag = self._gossip_core.node_id, self._gossip_core.state.cluster_id_hash
         greeting = Greeting(self._new_nonce(), own_id, node_id, tag, address, login)
         return OutboundHandshake(self._config, greeting)
 
@@ -196,7 +202,7 @@ class NodeAuthentication:
         """Start a handshake with the member that has an address, or return None if none has it."""
         members = [
             node
-            for node in self._core.state.nodes.values()
+            for node in self._gossip_core.state.nodes.values()
             if address.port in (node.port, node.pport)
             and address.host in (node.ip, node.hostname or node.ip)
             and node.ip
@@ -220,8 +226,8 @@ class NodeAuthentication:
     def handle_auth(self, session: Session, args: Sequence[bytes]) -> bytes:
         """Return the reply to an AUTH with more than two arguments, or raise CommandError."""
         # Each challenge allows only one attempt.
-        pending_challenge = session.feature(_PendingChallenge)
-        session.stop(_PendingChallenge)
+        pending_challenge = session.feature_state(_PendingChallenge)
+        session.stop_feature(_PendingChallenge)
         has_secret = accepts_link(self._config.cluster_secrets, is_signed=True)
         if has_secret and len(args) == 4 and args[1] == AUTH_KEYWORD:
             with suppress(ValueError):
@@ -234,24 +240,24 @@ class NodeAuthentication:
         raise SYNTAX_ERROR
 
     def _issue_challenge(self, session: Session, greeting: Greeting) -> bytes:
-        nonce, tag = self._new_nonce(), self._core.state.cluster_tag
+        nonce, tag = self._new_nonce(), self._gossip_core.state.cluster_id_hash
         signer = Signer(
             nonce, greeting.nonce, is_outbound=False, context=greeting.signing_context(tag)
         )
-        session.start(_PendingChallenge(greeting, signer))
+        session.start_feature(_PendingChallenge(greeting, signer))
         return f"+{nonce.hex()} {tag}\r\n".encode()
 
     def _verify_proof(
         self, session: Session, pending_challenge: _PendingChallenge, proof: bytes
     ) -> bytes:
         greeting, signer = pending_challenge.greeting, pending_challenge.signer
-        signer.use(self._config.cluster_secrets)
+        signer.set_secrets(self._config.cluster_secrets)
         try:
             signer.verify_proof(proof)
         except SignatureError:
             self._accounts.record_failed_login(session, self._accounts.peer_node_user.name, b"AUTH")
             raise CommandError(b"WRONGPASS the nodes have different cluster secrets") from None
-        if reason := self._misdirection_reason(session, greeting):
+        if reason := self._wrong_recipient_reason(session, greeting):
             now_ms = self._context.clock.monotonic_ms
             if now_ms >= self._next_warning_ms:
                 self._next_warning_ms = now_ms + _WARNING_INTERVAL_MS
@@ -259,18 +265,18 @@ class NodeAuthentication:
                     f"Rejected a link from node {greeting.source_id} ({session.address}): {reason}."
                 )
             raise CommandError(f"ERR {reason}".encode())
-        verdict = _ACCEPTED if self._log_in(session, greeting.login) else _NO_SUCH_USER
+        verdict = _ACCEPTED_REPLY if self._log_in(session, greeting.login) else _NO_SUCH_USER
         return f"+{signer.sign(verdict).hex()}\r\n".encode()
 
-    def _misdirection_reason(self, session: Session, greeting: Greeting) -> str | None:
+    def _wrong_recipient_reason(self, session: Session, greeting: Greeting) -> str | None:
         """Return why an authentic greeting wasn't meant for this node, or None if it was."""
-        if greeting.target_id != self._core.node_id:
+        if greeting.target_id != self._gossip_core.node_id:
             return f"another node has taken the address of {greeting.target_id}"
-        tag = self._core.state.cluster_tag
+        tag = self._gossip_core.state.cluster_id_hash
         # As on the bus, a node that doesn't have a cluster ID yet fits into any cluster.
-        if tag and greeting.cluster_tag not in (0, tag):
+        if tag and greeting.cluster_id_hash not in (0, tag):
             return "the nodes belong to different clusters"
-        config, (host, port) = self._config, greeting.address
+        config, (host, port) = self._config, greeting.dialed_address
         local_host, _, local_port = session.local_address.rpartition(":")
         # The address in nodes.conf doesn't count, because it may be this node's former address.
         hosts = map(_canonical_host, (local_host, config.cluster_announce_ip or local_host))
@@ -292,18 +298,18 @@ class NodeAuthentication:
             user = self._accounts.maybe_user(login.removeprefix(_USER_LOGIN_PREFIX))
         if user is None or not user.is_enabled:
             return False
-        session.account, session.authenticated = user, True
+        session.acl_user, session.authenticated = user, True
         if user is not self._accounts.peer_node_user:
             # This node doesn't have the user's password, so it must redirect instead of forwarding.
-            session.start(ClusterAware())
+            session.start_feature(ClusterAwareClient())
         session.stream.on_authenticated()
-        session.reclassify()
+        session.reevaluate_gating()
         return True
 
     def require_authenticated_node(self, session: Session) -> None:
         """Raise CommandError if all nodes must prove the secret, and this client hasn't."""
         allows_unsigned = accepts_link(self._config.cluster_secrets, is_signed=False)
-        if not allows_unsigned and session.account is not self._accounts.peer_node_user:
+        if not allows_unsigned and session.acl_user is not self._accounts.peer_node_user:
             raise CommandError(b"NOPERM Only a node that has the cluster-secret can do this")
 
 

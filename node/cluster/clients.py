@@ -29,55 +29,55 @@ class ClusterClients:
     ) -> None:
         self._clients = clients
         self._gate = gate
-        self._holds = holds
-        self._blocked = blocked
+        self._request_holds = holds
+        self._blocked_clients = blocked
         self._leases = leases
         self._watched_keys = watched_keys
         #: Delivers a message that another node has published: (channel, message, sharded).
-        self.deliver = pubsub.deliver
+        self.deliver_published_message = pubsub.deliver_from_cluster
         #: Cancels subscriptions to shard channels whose slots belong to another shard.
-        self.cancel_shard_subscriptions = pubsub.on_slots_left
+        self.cancel_shard_subscriptions = pubsub.on_slots_lost
         #: Postpones data requests while it is unclear which node should serve them.
-        self.hold_data = holds.hold_data_requests
+        self.hold_data_requests = holds.hold_data_requests
         #: Suspends expiration and eviction.
-        self.freeze_data = holds.suspend_expiry_and_eviction
+        self.suspend_expiry_and_eviction = holds.suspend_expiry_and_eviction
         #: Revokes leases in slots that other nodes may write to.
-        self.revoke_leases = leases.on_slots_left
+        self.revoke_leases = leases.on_slots_lost
 
     @property
-    def are_keys_locked(self) -> bool:
+    def has_keys_being_migrated(self) -> bool:
         """Whether any keys are being sent to another node."""
-        return self._holds.are_keys_locked
+        return self._request_holds.are_keys_locked
 
-    def on_slots_left(self, slots: Collection[int]) -> None:
+    def on_slots_moved_away(self, slots: Collection[int]) -> None:
         """Invalidate the watches and leases in slots that have moved to another shard."""
-        self._watched_keys.on_slots_left(set(slots))
-        self._leases.on_slots_left(slots)
+        self._watched_keys.on_slots_lost(set(slots))
+        self._leases.on_slots_lost(slots)
 
     def reset_slot_stats(self, slots: Collection[int]) -> None:
         """Discard the load that was measured under the slots' previous owner."""
-        if self._gate.slot_use is not None:
-            self._gate.slot_use.reset_slots(slots)
+        if self._gate.slot_stats is not None:
+            self._gate.slot_stats.reset_slots(slots)
 
     def pause_writes(self, until_ms: int) -> None:
         """Pause writes during a manual failover."""
-        self._holds.pause("failover", PauseMode.WRITE, until_ms)
+        self._request_holds.pause("failover", PauseMode.WRITE, until_ms)
 
     def resume_writes(self) -> None:
         """Resume writes after a manual failover."""
-        self._holds.resume("failover")
+        self._request_holds.resume("failover")
 
-    def hold_writes(self, is_held: bool) -> None:
+    def set_writes_held(self, is_held: bool) -> None:
         """Postpone writes while this primary may have been replaced, or release them."""
         if is_held:
-            self._holds.pause("out_of_contact", PauseMode.WRITE, FOREVER_MS)
+            self._request_holds.pause("out_of_contact", PauseMode.WRITE, FOREVER_MS)
         else:
-            self._holds.resume("out_of_contact")
+            self._request_holds.resume("out_of_contact")
 
     def redirect_blocked(self, view: RoutingState, routing: Routing) -> None:
         """Redirect blocked clients whose keys have moved to another node."""
-        for waiter in self._blocked.waiters():
-            for _, key in waiter.places:
+        for waiter in self._blocked_clients.waiters():
+            for _, key in waiter.db_keys:
                 is_readonly = ReadonlyMode in waiter.session.features
                 decision = route_blocked_client(
                     view, key, is_write=waiter.is_write, is_readonly=is_readonly

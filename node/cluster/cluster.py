@@ -2,7 +2,7 @@
 
 The core (`gossip.core`) makes all decisions. This module applies the local ones (roles, slots,
 pauses), routes requests, and delegates the rest to the `ClusterRuntime`, in the order required by
-`gossip.outputs`. It does no I/O; the machine's owner calls `tick()` and `step()`.
+`gossip.outputs`. It does no I/O; the machine's owner calls `tick()` and `process_bus_input()`.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -28,7 +28,6 @@ from ...gossip.nodes_conf import StoredCluster
 from ...gossip.outputs import (
     BecomePrimary,
     BecomeReplica,
-    Change,
     ClusterStateChanged,
     DeleteKeys,
     DeliverPlanMessage,
@@ -36,6 +35,7 @@ from ...gossip.outputs import (
     DeliverShardMessage,
     FlushData,
     NodeIdChanged,
+    NodeStateChange,
     OpenSlotsChanged,
     Outputs,
     PauseWrites,
@@ -47,7 +47,7 @@ from ...gossip.outputs import (
 from ...gossip.state import bitmap_to_mask, slots_in
 from ...slots import router
 from ...slots.hashing import SLOT_COUNT
-from ...slots.history import Tip, last_tip
+from ...slots.history import BranchTip, last_tip
 from ...slots.randomness import RandomGenerator
 from ...slots.table import SlotTable
 from ..dispatch.context import NodeContext
@@ -60,7 +60,7 @@ from ..features.maintenance import MaintenanceNotifier
 from ..formats.rdb.writer import NODE_ID_AUX_FIELD
 from ..persistence.loading import LoadingState
 from ..persistence.status import Persistence
-from ..replication.replica import PrimaryAddress, SyncState
+from ..replication.replica import PrimaryAddress, ReplicaDataState
 from ..replication.state import Replication
 from . import log as cluster_log
 from .clients import ClusterClients
@@ -75,10 +75,10 @@ from .trimming import SlotTrimmer
 #: How long slot ownership may take to settle after startup or a promotion.
 _OWNERSHIP_SETTLE_MS: Final = 2000
 #: How long a command may run before other nodes may consider this one failing.
-_KEEP_ALIVE_MAX_MS: Final = 10_000
+_BUSY_HEARTBEAT_MAX_MS: Final = 10_000
 
 _BACKUP_TIME_KEY: Final = "backup-time"
-_TIME_DIGITS_MAX: Final = 19
+_BACKUP_TIME_DIGITS_MAX: Final = 19
 
 
 class Cluster:
@@ -101,12 +101,12 @@ class Cluster:
         self._context = context
         self._switches = switches
         self._clients = clients
-        self._maintenance = maintenance
+        self._maintenance_notifications = maintenance
         self._loading = loading
         self._persistence = persistence
         self._replication = replication
         self._runtime = runtime
-        self.look_up = runtime.look_up
+        self.resolve_hostname = runtime.resolve_hostname
         self._bus_port = bus_port(context.config)
         clock = context.clock
         self.core = GossipCore(
@@ -118,25 +118,27 @@ class Cluster:
             wall_offset_ms=clock.now_ms - clock.monotonic_ms,
         )
         self.history = ShardHistory(context, persistence, replication, self.core.state)
-        self.view = router.RoutingState(SlotTable(), self.core.node_id)
+        self.routing_state = router.RoutingState(SlotTable(), self.core.node_id)
         #: Whether this replica's data came from a previous primary. Only valid until it is in sync.
         self.has_previous_primary_data = False
         #: The shard that this node was in when it last started to follow a primary.
         self._followed_shard_id = ""
         self.trimmer = SlotTrimmer(context)
-        self.marks = OpenSlotSender(replication, self.view.table)
+        self.open_slot_sender = OpenSlotSender(replication, self.routing_state.table)
         #: Notified when slots move or the node's role changes.
         self.listeners: list[ClusterListener] = []
         #: None without `cluster-join`.
         self.planning: Planning | None = None
-        self.guard: DataGuard | None = None
-        self.routing = Routing(context, self.core, self.view)
+        self.data_guard: DataGuard | None = None
+        self.routing = Routing(context, self.core, self.routing_state)
         #: Called after this node has taken over the slots of a lost shard, without its data.
         self.on_lost_shard_taken_over: Callable[[], None] | None = None
-        slots = ShardSlots(context.keyspace, self.routing.restrict_to_slots, self.trimmer.drop)
-        self.shard = Shard(context, process, persistence, replication, slots, self)
-        self.shard_members = ShardMembers(context, persistence, self.shard, self)
-        clock.expect_tick(clock.monotonic_ms + context.config.cluster_node_timeout)
+        slots = ShardSlots(
+            context.keyspace, self.routing.restrict_to_slots, self.trimmer.delete_slot_keys
+        )
+        self.durable_shard = Shard(context, process, persistence, replication, slots, self)
+        self.shard_members = ShardMembers(context, persistence, self.durable_shard, self)
+        clock.set_cluster_tick_deadline(clock.monotonic_ms + context.config.cluster_node_timeout)
         self._heartbeat_due_ms = self._last_heartbeat_ms = 0
         #: When to check for keys in other nodes' slots, or None if no check is scheduled.
         self._foreign_key_check_due_ms: int | None = None
@@ -144,55 +146,55 @@ class Cluster:
         if stored is not None and len(stored.nodes) > 1:
             self._schedule_foreign_key_check()
         if stored is None:
-            runtime.save(self.core.stored(), must_sync=True)
+            runtime.save_nodes_conf(self.core.to_stored_cluster(), must_sync=True)
         self._apply_outputs(self.core.start(clock.monotonic_ms))
-        self._on_config()
+        self._on_config_changed()
         for name in GOSSIP_DIRECTIVES:
-            context.config.on_change(name, self._on_config)
+            context.config.on_change(name, self._on_config_changed)
 
     def attach_planner(self, planning: Planning, guard: DataGuard) -> None:
         """Set the planner and the data guard of a node with `cluster-join`."""
-        self.planning, self.guard = planning, guard
+        self.planning, self.data_guard = planning, guard
 
     def prepare_discard(self, reason: str, slots: Collection[int] | None = None) -> bool:
-        """Return whether keys may be discarded now; see `DataGuard.prepare_discard`."""
-        return self.guard is None or self.guard.prepare_discard(reason, slots)
+        """Return whether keys may be discarded now; see `DataGuard.prepare_to_discard_keys`."""
+        return self.data_guard is None or self.data_guard.prepare_to_discard_keys(reason, slots)
 
     def _apply_stored_state(self) -> None:
         """Apply the state that the gossip core has read from nodes.conf."""
-        state, table = self.core.state, self.view.table
-        for owner in state.owners.values():
+        state, table = self.core.state, self.routing_state.table
+        for owner in state.slot_owners.values():
             table.assign_all(slots_in(owner.slot_mask), owner.node_id)
         table.migrating = dict(state.migrating_to)
         table.importing = dict(state.importing_from)
         self._is_ok = state.is_ok
         #: Whether the node's shard allows it to serve. Used by both requests and health checks.
-        self.may_serve = not self.shard.is_enabled
+        self.may_serve = not self.durable_shard.is_durable_mode_on
         self._holds_requests = False
-        self.view.is_healthy = self._is_ok and self.may_serve
-        self.routing.settle(range(SLOT_COUNT))
+        self.routing_state.is_healthy = self._is_ok and self.may_serve
+        self.routing.refresh_fast_path_slots(range(SLOT_COUNT))
         if state.myself.is_replica:
-            self.view.primary_id = state.myself.replica_of
+            self.routing_state.primary_id = state.myself.replica_of
             self._context.keyspace.set_is_replica(True)
 
-    def _on_config(self) -> str | None:
-        config, view = self._context.config, self.view
+    def _on_config_changed(self) -> str | None:
+        config, view = self._context.config, self.routing_state
         view.allow_reads_when_down = config.cluster_allow_reads_when_down
         view.allow_pubsubshard_when_down = config.cluster_allow_pubsubshard_when_down
         view.allow_cross_slot = config.cluster_allow_cross_slot
-        self.step(ConfigChanged(gossip_config(self._context.config, self._bus_port)))
+        self.process_bus_input(ConfigChanged(gossip_config(self._context.config, self._bus_port)))
         return None
 
     # --- queries from the gossip core -------------------------------------------------------------
 
-    def offset(self) -> int:
+    def replication_offset(self) -> int:
         """Return the replication offset, or 0 on a replica that hasn't synced yet."""
         replication = self._replication
-        replication.count_unstreamed_writes()
+        replication.add_unstreamed_writes_to_offset()
         is_unsynced = self._context.keyspace.is_replica and not replication.is_synced
         return 0 if is_unsynced else replication.offset
 
-    def tip(self) -> Tip | None:
+    def history_tip(self) -> BranchTip | None:
         """Return the newest tip of the data's history in this shard, or None while loading."""
         if self._loading.is_active:
             return None
@@ -202,29 +204,31 @@ class Cluster:
         """Return the time since the primary last sent data, or None if it never has."""
         return self._replication.primary_idle_ms()
 
-    def stream_silence_ms(self) -> int | None:
+    def current_primary_silence_ms(self) -> int | None:
         """Return the time since the current primary last sent data, or None if not synced."""
         replication = self._replication
-        silence_ms = max(0, self._context.clock.steady_ms - replication.last_primary_io_ms)
+        silence_ms = max(0, self._context.clock.unfrozen_now_ms - replication.last_primary_io_ms)
         return silence_ms if replication.is_synced else None
 
     def replica_silence_ms(self, node_id: NodeId) -> int | None:
         """Return how long a replica's replication link has been silent, or None without a link."""
-        node, now_ms = self.core.state.nodes[node_id], self._context.clock.steady_ms
+        node, now_ms = self.core.state.nodes[node_id], self._context.clock.unfrozen_now_ms
         peers = [peer for peer in self._replication.replicas if is_replication_link_of(peer, node)]
         return min((peer.idle_ms(now_ms) for peer in peers), default=None)
 
     def is_migrating_keys(self) -> bool:
         """Return whether a MIGRATE is running."""
-        return self._clients.are_keys_locked
+        return self._clients.has_keys_being_migrated
 
     def is_loaded(self) -> bool:
         """Return whether the data is complete, which it isn't during loading or a full sync."""
-        return not (self._loading.is_active or self._replication.sync_state is SyncState.SYNCING)
+        return not (
+            self._loading.is_active or self._replication.sync_state is ReplicaDataState.SYNCING
+        )
 
-    def keys_in_slot(self, slot: int) -> int:
+    def count_keys_in_slot(self, slot: int) -> int:
         """Return the number of keys in a slot."""
-        return self._context.keyspace.keys_in_slot(slot)
+        return self._context.keyspace.count_keys_in_slot(slot)
 
     def total_key_count(self) -> int:
         """Return the total number of keys."""
@@ -244,17 +248,17 @@ class Cluster:
         """
         if self.core.state.myself.is_replica:
             return
-        my_id = self.view.my_id
-        is_ours = self.guard is not None or metadata.get(NODE_ID_AUX_FIELD) == my_id.encode()
-        table, log = self.view.table, self._context.log
-        filled_slots = self._context.keyspace.filled_slots()
+        my_id = self.routing_state.my_id
+        is_ours = self.data_guard is not None or metadata.get(NODE_ID_AUX_FIELD) == my_id.encode()
+        table, log = self.routing_state.table, self._context.log
+        filled_slots = self._context.keyspace.non_empty_slots()
         unassigned_slots = tuple(slot for slot in filled_slots if table.owner(slot) is None)
         if unassigned_slots:
             log.notice(
                 f"Found keys in {len(unassigned_slots)} unassigned slots. Taking responsibility "
                 "for them."
             )
-            self.command(AddSlots(unassigned_slots))
+            self.run_command(AddSlots(unassigned_slots))
         if is_ours and self._foreign_key_check_due_ms is not None:
             return
         for slot in filled_slots:
@@ -262,7 +266,7 @@ class Cluster:
             if owner is None or owner == my_id or slot in table.importing:
                 continue
             log.notice(f"Found keys in slot {slot} of another node. Setting it to importing state.")
-            self.command(SetSlotImporting(slot, owner))
+            self.run_command(SetSlotImporting(slot, owner))
 
     # --- driving the gossip core -------------------------------------------------------------
 
@@ -272,7 +276,7 @@ class Cluster:
         Call this every 100 ms, and after any pause during which this node may have been replaced.
         """
         now_ms, timeout_ms = self._now_ms(), self._context.config.cluster_node_timeout
-        self._context.clock.expect_tick(now_ms + timeout_ms)
+        self._context.clock.set_cluster_tick_deadline(now_ms + timeout_ms)
         self._heartbeat_due_ms = now_ms + timeout_ms // 4
         if self._switches.cron_is_paused:
             return
@@ -282,38 +286,42 @@ class Cluster:
         if self.planning is not None:
             self.planning.tick()
 
-    def keep_alive(self, elapsed_ms: int) -> None:
+    def send_heartbeats_while_busy(self, elapsed_ms: int) -> None:
         """Send heartbeats during a long-running command, to avoid being marked as failing.
 
         Heartbeats stop after a time limit, because a node that is stuck should be replaced.
         """
         now_ms = self._context.clock.monotonic_ms + elapsed_ms
-        if now_ms < self._heartbeat_due_ms or elapsed_ms > _KEEP_ALIVE_MAX_MS:
+        if now_ms < self._heartbeat_due_ms or elapsed_ms > _BUSY_HEARTBEAT_MAX_MS:
             return
         timeout_ms = self._context.config.cluster_node_timeout
-        self._context.clock.expect_tick(now_ms + timeout_ms)
+        self._context.clock.set_cluster_tick_deadline(now_ms + timeout_ms)
         self._heartbeat_due_ms = now_ms + timeout_ms // 4
         self._last_heartbeat_ms = now_ms
         self._apply_outputs(self.core.keep_alive(now_ms))
         self._runtime.flush()
 
     def _now_ms(self) -> int:
-        """Return the node's monotonic time, which only `keep_alive()` advances during a command."""
+        """Return the node's monotonic time, which only `send_heartbeats_while_busy()` advances
+        during a command.
+        """
         return max(self._context.clock.monotonic_ms, self._last_heartbeat_ms)
 
-    def step(self, event: Input) -> None:
+    def process_bus_input(self, event: Input) -> None:
         """Process an input from the bus."""
         self._apply_outputs(self.core.step(event, self._now_ms()))
 
-    def command(self, request: Request) -> CommandResult:
+    def run_command(self, request: Request) -> CommandResult:
         """Execute an operator's command. Its packets are sent before the operator's reply."""
         if (shard_answer := self.shard_members.maybe_handle_request(request)) is not None:
             return shard_answer
-        answer, outputs = self.core.command(request, self._now_ms())
-        if not isinstance(answer, Refused) and self.shard_members.leave_if_required(request):
+        answer, outputs = self.core.run_command(request, self._now_ms())
+        if not isinstance(answer, Refused) and self.shard_members.leave_if_request_requires(
+            request
+        ):
             # Save the new role and the end of the shard membership to nodes.conf atomically.
-            outputs = evolve(outputs, save=self.core.stored(), must_sync=True)
-        has_state_changed = outputs.save is not None
+            outputs = evolve(outputs, state_to_save=self.core.to_stored_cluster(), must_fsync=True)
+        has_state_changed = outputs.state_to_save is not None
         if has_state_changed:
             self._runtime.flush()
         self._apply_outputs(outputs)
@@ -321,43 +329,46 @@ class Cluster:
             self._runtime.flush()
         return answer
 
-    def save_notes(self) -> None:
+    def save_extra_vars(self) -> None:
         """Write and fsync nodes.conf, to persist the durable shard state or the cluster shape."""
-        self._runtime.save(self.core.stored(), must_sync=True)
+        self._runtime.save_nodes_conf(self.core.to_stored_cluster(), must_sync=True)
 
     @property
     def last_backup_s(self) -> int | None:
         """The Unix time of the last backup that this node was notified of, or None."""
         text = self.core.state.extra_vars.get(_BACKUP_TIME_KEY, "")
-        return int(text) if text.isdigit() and len(text) <= _TIME_DIGITS_MAX else None
+        return int(text) if text.isdigit() and len(text) <= _BACKUP_TIME_DIGITS_MAX else None
 
     def record_backup(self, now_s: int) -> None:
-        """Record a backup. Unlike `save_notes`, this doesn't stop a node whose disk is full."""
+        """Record a backup.
+
+        Unlike `save_extra_vars`, this doesn't stop a node whose disk is full.
+        """
         self.core.state.extra_vars[_BACKUP_TIME_KEY] = str(now_s)
-        self._runtime.save(self.core.stored(), must_sync=False)
+        self._runtime.save_nodes_conf(self.core.to_stored_cluster(), must_sync=False)
 
     def publish(self, channel: bytes, message: bytes) -> None:
         """Publish a message on all other nodes."""
-        self.command(PublishToNodes(channel, message))
+        self.run_command(PublishToNodes(channel, message))
 
     def save_config(self) -> str:
         """Write nodes.conf at an operator's request. Return an error message or an empty string.
 
         A failure is harmless, because all essential state is already on disk.
         """
-        return self._runtime.try_to_save(self.core.stored(), must_sync=True)
+        return self._runtime.try_save_nodes_conf(self.core.to_stored_cluster(), must_sync=True)
 
     def _apply_outputs(self, outputs: Outputs) -> None:
         """Apply the core's outputs. State must be saved to disk before any packet is sent."""
         runtime = self._runtime
-        if outputs.save is not None:
-            runtime.save(outputs.save, outputs.must_sync)
+        if outputs.state_to_save is not None:
+            runtime.save_nodes_conf(outputs.state_to_save, outputs.must_fsync)
         for change in outputs.changes:
-            self._apply(change)
+            self._apply_change(change)
         if outputs.changes:
-            self._clients.freeze_data(not self.may_change_data)
-        if outputs.save is not None:
-            self.history.on_shard_saved(self.view.primary_id)
+            self._clients.suspend_expiry_and_eviction(not self.may_expire_and_evict)
+        if outputs.state_to_save is not None:
+            self.history.update_shard_id(self.routing_state.primary_id)
         for event in outputs.events:
             if isinstance(event, AssertionFailed):
                 self._context.report_failed_assertion(event)
@@ -366,14 +377,16 @@ class Cluster:
             if isinstance(event, WaitExpired):
                 self._context.request_stats.unverified_promotions += 1
             self._context.observers.notify(event)
-        for packet in outputs.send:
+        for packet in outputs.packets_to_send:
             runtime.send(packet)
-        for order in outputs.links:
-            runtime.link(order)
-        if self.planning is not None and (outputs.changes or outputs.events or outputs.links):
+        for order in outputs.link_actions:
+            runtime.apply_link_action(order)
+        if self.planning is not None and (
+            outputs.changes or outputs.events or outputs.link_actions
+        ):
             self.planning.wake()
 
-    def _apply(self, change: Change) -> None:
+    def _apply_change(self, change: NodeStateChange) -> None:
         match change:
             case SlotOwnerChanged(slots, owner_id):
                 self._on_slots_moved(list(slots_in(bitmap_to_mask(slots))), owner_id)
@@ -382,62 +395,68 @@ class Cluster:
             case ClusterStateChanged(is_ok):
                 self._on_state_changed(is_ok)
             case DeleteKeys(slots):
-                self._delete_keys(slots)
+                self._delete_keys_in_slots(slots)
             case PauseWrites(until):
                 clock = self._context.clock
-                self._clients.pause_writes(clock.steady_ms + max(0, until - clock.monotonic_ms))
+                self._clients.pause_writes(
+                    clock.unfrozen_now_ms + max(0, until - clock.monotonic_ms)
+                )
             case UnpauseWrites():
                 self._clients.resume_writes()
             case PhaseChanged(phase):
-                self._clients.hold_writes(phase is Phase.FENCED)
+                self._clients.set_writes_held(phase is Phase.FENCED)
             case BecomeReplica(primary_id, ip, port, plain_port):
                 self._become_replica(primary_id, self._replication_address(ip, port, plain_port))
             case BecomePrimary():
                 self._become_primary()
             case StartHistoryBranch():
-                self._replication.renew_term()
+                self._replication.move_branch_to_current_term()
             case FlushData():
                 for database in self._context.keyspace.existing_databases():
                     database.clear()
                 self._replication.invalidate_history()
-                self._replication.begin_branch()
+                self._replication.begin_history_branch()
                 self._context.compression.discard_dictionary()
                 if self._context.config.appendonly:
                     # Otherwise, a restart would restore the keys and claim their slots again.
                     self._persistence.rewrite_stats.schedule()
             case DeliverPublish(channel, message, sharded):
-                self._clients.deliver(channel, message, sharded)
+                self._clients.deliver_published_message(channel, message, sharded)
             case DeliverShardMessage(sender, text):
-                self.shard.bus.receive(sender, text)
+                self.durable_shard.bus.receive(sender, text)
             case DeliverPlanMessage() if self.planning is not None:
                 self.planning.receive(change)
             case NodeIdChanged(node_id):
-                self._on_renamed(node_id)
+                self._on_node_id_changed(node_id)
 
     def _on_slots_moved(self, slots: list[int], owner_id: NodeId | None) -> None:
-        table = self.view.table
-        shard = {self.view.my_id, self.view.primary_id} - {None}
+        table = self.routing_state.table
+        shard = {self.routing_state.my_id, self.routing_state.primary_id} - {None}
         if owner_id not in shard:
             lost_slots = {slot for slot in slots if table.owner(slot) in shard}
             # Shard channel subscriptions are only valid on the shard that owns the slot.
             self._clients.cancel_shard_subscriptions(set(slots))
-            self._clients.on_slots_left(lost_slots)
+            self._clients.on_slots_moved_away(lost_slots)
             if lost_slots and owner_id is not None:
                 self._propagate_new_owner(lost_slots, owner_id)
-            if owner_id is not None and lost_slots and self._maintenance.has_subscribers:
-                nodes = (self.view.primary_id or self.view.my_id, owner_id)
+            if (
+                owner_id is not None
+                and lost_slots
+                and self._maintenance_notifications.has_subscribers
+            ):
+                nodes = (self.routing_state.primary_id or self.routing_state.my_id, owner_id)
                 source, target = map(self.routing.endpoints_of, nodes)
-                self._maintenance.announce_migrated(source, target, lost_slots)
+                self._maintenance_notifications.announce_migrated(source, target, lost_slots)
         if owner_id is None:
             for slot in slots:
                 table.unassign(slot)
         else:
             table.assign_all(slots, owner_id)
-        self.routing.settle(slots)
+        self.routing.refresh_fast_path_slots(slots)
         self._clients.reset_slot_stats(slots)
-        self._clients.redirect_blocked(self.view, self.routing)
-        if owner_id == self.view.my_id:
-            self.trimmer.flush(slots)
+        self._clients.redirect_blocked(self.routing_state, self.routing)
+        if owner_id == self.routing_state.my_id:
+            self.trimmer.propagate_pending(slots)
         for listener in self.listeners:
             listener.on_slots_moved(slots, owner_id)
 
@@ -446,22 +465,26 @@ class Cluster:
         state = self.core.state
         owner = state.maybe_member(owner_id)
         # The records of a durable shard already list its slots.
-        has_stream = not (self._replication.is_replica or self.shard.controls_slots)
+        has_stream = not (
+            self._replication.is_replica or self.durable_shard.controls_slot_ownership
+        )
         if has_stream and owner is not None and owner.shard_id != state.myself.shard_id:
-            self.marks.propagate_owner(slots, owner_id, owner.config_epoch)
+            self.open_slot_sender.propagate_owner(slots, owner_id, owner.config_epoch)
 
     def _on_open_slots_changed(
         self, migrating: dict[int, NodeId], importing: dict[int, NodeId]
     ) -> None:
-        table = self.view.table
-        self.trimmer.flush(importing.keys() - table.importing.keys())
-        self._maintenance.announce_migrating(migrating.keys() - table.migrating.keys())
+        table = self.routing_state.table
+        self.trimmer.propagate_pending(importing.keys() - table.importing.keys())
+        self._maintenance_notifications.announce_migrating(
+            migrating.keys() - table.migrating.keys()
+        )
         touched = {*table.migrating, *migrating}
         # Requests for missing keys are redirected to the target, where clients may delete them.
         self._clients.revoke_leases(touched)
         table.migrating, table.importing = migrating, importing
-        self.routing.settle(touched)
-        self.marks.propagate_current()
+        self.routing.refresh_fast_path_slots(touched)
+        self.open_slot_sender.propagate_current_marks()
 
     def _on_state_changed(self, is_ok: bool) -> None:
         self._is_ok = is_ok
@@ -470,13 +493,13 @@ class Cluster:
 
     def _shard_allows_serving(self) -> bool:
         """Return whether the state of this node's shard allows it to serve requests."""
-        shard, is_replica = self.shard, self.view.primary_id is not None
-        is_new = shard.config is None and not self.owns_slots()
-        return not shard.is_enabled or is_replica or is_new or shard.accepts_requests
+        shard, is_replica = self.durable_shard, self.routing_state.primary_id is not None
+        is_new = shard.latest_shard_record is None and not self.owns_slots()
+        return not shard.is_durable_mode_on or is_replica or is_new or shard.accepts_requests
 
     def update_health_if_changed(self) -> None:
         """Call `update_health`, which is expensive, only if its result would change."""
-        expected = self._shard_allows_serving(), self.shard.is_handing_over
+        expected = self._shard_allows_serving(), self.durable_shard.is_awaiting_successor
         if expected != (self.may_serve, self._holds_requests):
             self.update_health()
 
@@ -484,36 +507,36 @@ class Cluster:
         """Recompute whether this node serves requests."""
         self.may_serve, self._holds_requests = (
             self._shard_allows_serving(),
-            self.shard.is_handing_over,
+            self.durable_shard.is_awaiting_successor,
         )
-        self._clients.hold_data(self._holds_requests)
-        self.view.is_healthy = self._is_ok and self.may_serve
-        self.routing.settle(range(SLOT_COUNT))
-        self._clients.redirect_blocked(self.view, self.routing)
+        self._clients.hold_data_requests(self._holds_requests)
+        self.routing_state.is_healthy = self._is_ok and self.may_serve
+        self.routing.refresh_fast_path_slots(range(SLOT_COUNT))
+        self._clients.redirect_blocked(self.routing_state, self.routing)
 
-    def _on_renamed(self, node_id: NodeId) -> None:
-        table, old_id = self.view.table, self.view.my_id
+    def _on_node_id_changed(self, node_id: NodeId) -> None:
+        table, old_id = self.routing_state.table, self.routing_state.my_id
         table.assign_all(table.unassign_all_of(old_id), node_id)
-        self.view.my_id = node_id
+        self.routing_state.my_id = node_id
         # A hard reset restarts the epochs in a new shard, so the old terms must not carry over.
-        self._replication.begin_branch()
-        self.shard.on_node_id_changed(node_id)
-        self.routing.settle(range(SLOT_COUNT))
+        self._replication.begin_history_branch()
+        self.durable_shard.on_node_id_changed(node_id)
+        self.routing.refresh_fast_path_slots(range(SLOT_COUNT))
 
-    def _delete_keys(self, slots: bytes) -> None:
-        if self.shard.controls_slots:
+    def _delete_keys_in_slots(self, slots: bytes) -> None:
+        if self.durable_shard.controls_slot_ownership:
             return
         lost = list(slots_in(bitmap_to_mask(slots)))
         # The guard can only save keys that are completely loaded.
-        is_still_loading = self.guard is not None and self._loading.is_active
+        is_still_loading = self.data_guard is not None and self._loading.is_active
         if not is_still_loading and self.prepare_discard(
             "another node has taken their slots", lost
         ):
-            self.trimmer.drop(lost)
+            self.trimmer.delete_slot_keys(lost)
             if self.trimmer.pending_slot_count:
                 # Otherwise, a snapshot without these keys would have the offset of a copy that
                 # still has them.
-                self._replication.advance_offset()
+                self._replication.bump_offset_for_pending_change()
         else:
             self._schedule_foreign_key_check()
 
@@ -522,23 +545,23 @@ class Cluster:
         uses_plain = plain_port and not self._context.config.tls_replication
         return PrimaryAddress(ip, plain_port if uses_plain else port)
 
-    def resume_replication(self) -> None:
+    def restore_replication_role(self) -> None:
         """Restore the replication role that the cluster state assigns to this node."""
         self._followed_shard_id = self.core.state.myself.shard_id
-        primary_id = self.view.primary_id
-        address = None if primary_id is None else self.address_of(primary_id)
+        primary_id = self.routing_state.primary_id
+        address = None if primary_id is None else self.replication_address_of(primary_id)
         if primary_id is None:
             self._replication.become_primary()
         elif address is not None:
-            self._replication.follow(address.host, address.port)
+            self._replication.replicate_from(address.host, address.port)
         self.update_health()
 
-    def has_heard_from(self, node_id: NodeId, since_ms: int) -> bool:
+    def has_received_message_since(self, node_id: NodeId, since_ms: int) -> bool:
         """Return whether a node has a bus link and has sent a message after `since_ms`."""
         node = self.core.state.maybe_member(node_id)
         return node is not None and node.is_linked and (node.data_received_at or 0) > since_ms
 
-    def address_of(self, node_id: NodeId) -> PrimaryAddress | None:
+    def replication_address_of(self, node_id: NodeId) -> PrimaryAddress | None:
         """Return a node's replication address, or None if it is unknown."""
         node = self.core.state.maybe_member(node_id)
         if node is None or not node.has_address:
@@ -549,10 +572,10 @@ class Cluster:
         had_previous_primary_data = (
             self.has_previous_primary_data and not self._replication.is_synced
         )
-        is_same_node = primary_id == self.view.primary_id
+        is_same_node = primary_id == self.routing_state.primary_id
         self.has_previous_primary_data = had_previous_primary_data or not is_same_node
-        self.view.primary_id = primary_id
-        owner = self.view.table.owner
+        self.routing_state.primary_id = primary_id
+        owner = self.routing_state.table.owner
         foreign = {slot for slot in range(SLOT_COUNT) if owner(slot) != primary_id}
         self._clients.cancel_shard_subscriptions(foreign)
         for listener in self.listeners:
@@ -560,7 +583,7 @@ class Cluster:
         if self.trimmer.pending_slot_count:
             self.trimmer.discard_pending()
             self._replication.invalidate_history()
-        if self.shard.controls_role:
+        if self.durable_shard.controls_replication_role:
             self.update_health()
         else:
             shard_id = self.core.state.myself.shard_id
@@ -568,7 +591,7 @@ class Cluster:
                 # A link to another shard's primary must not qualify this node for an election.
                 self._replication.was_link_ever_up = False
             self._followed_shard_id = shard_id
-            self._replication.follow(address.host, address.port, is_same_node=is_same_node)
+            self._replication.replicate_from(address.host, address.port, is_same_node=is_same_node)
 
     def has_keys_of_primary(self) -> bool:
         """Return whether this replica has keys in its primary's slots.
@@ -576,16 +599,16 @@ class Cluster:
         A replica that has changed shards has none until its first full sync.
         """
         # The view only names the primary if its address is known.
-        owner, primary_id = self.view.table.owner, self.core.state.myself.replica_of
-        return any(owner(slot) == primary_id for slot in self._context.keyspace.filled_slots())
+        owner, primary_id = self.routing_state.table.owner, self.core.state.myself.replica_of
+        return any(owner(slot) == primary_id for slot in self._context.keyspace.non_empty_slots())
 
     def _become_primary(self) -> None:
-        self.view.primary_id = None
-        if self.shard.controls_role:
+        self.routing_state.primary_id = None
+        if self.durable_shard.controls_replication_role:
             self.update_health()
         else:
             self._replication.become_primary()
-            self._replication.renew_term()
+            self._replication.move_branch_to_current_term()
         self._schedule_foreign_key_check()
 
     def _schedule_foreign_key_check(self) -> None:
@@ -593,7 +616,7 @@ class Cluster:
         self._foreign_key_check_due_ms = self._context.clock.monotonic_ms + _OWNERSHIP_SETTLE_MS
 
     def _drop_foreign_keys_if_due(self) -> None:
-        is_settled = self.view.is_healthy and not self._loading.is_active
+        is_settled = self.routing_state.is_healthy and not self._loading.is_active
         if is_settled and self._context.clock.monotonic_ms >= (self._foreign_key_check_due_ms or 0):
             self._foreign_key_check_due_ms = None
             # Don't use `view.primary_id`, which is also None on a replica whose primary has no
@@ -601,27 +624,27 @@ class Cluster:
             if self.core.state.myself.is_primary:
                 self.drop_foreign_keys()
 
-    def foreign_slots(self) -> list[int]:
+    def unowned_slots_with_keys(self) -> list[int]:
         """Return the slots of other nodes in which this node has keys that it should delete.
 
         Such keys are left over from a failed migration. Unassigned slots and slots that an operator
         has marked as importing don't count. In a durable shard, the shard records decide instead.
         """
-        if self.shard.config is not None:
+        if self.durable_shard.latest_shard_record is not None:
             return []
-        table, my_id = self.view.table, self.view.my_id
+        table, my_id = self.routing_state.table, self.routing_state.my_id
         return [
             slot
-            for slot in self._context.keyspace.filled_slots()
+            for slot in self._context.keyspace.non_empty_slots()
             if table.owner(slot) not in (None, my_id) and slot not in table.importing
         ]
 
     def drop_foreign_keys(self) -> None:
-        """Delete the keys in `foreign_slots`, which clients can't access here."""
-        if not (foreign := self.foreign_slots()):
+        """Delete the keys in `unowned_slots_with_keys`, which clients can't access here."""
+        if not (foreign := self.unowned_slots_with_keys()):
             return
         if self.prepare_discard("their slots belong to other nodes", foreign):
-            count = self.trimmer.drop(foreign)
+            count = self.trimmer.delete_slot_keys(foreign)
             self._context.log.warning(
                 f"Removed {count} keys in {len(foreign)} slots that belong to other nodes"
             )
@@ -631,7 +654,7 @@ class Cluster:
     # --- leaving -----------------------------------------------------------------------------
 
     @property
-    def may_change_data(self) -> bool:
+    def may_expire_and_evict(self) -> bool:
         """Whether this node may expire and evict keys. A slot owner may only do so in SERVING.
 
         Otherwise, the deletions of a stale primary would make its data look newer than a replica's.
@@ -648,7 +671,7 @@ class Cluster:
     @property
     def my_primary_id(self) -> NodeId | None:
         """The ID of this node's primary, or None if this node is a primary."""
-        return self.view.primary_id
+        return self.routing_state.primary_id
 
     def buffered_bytes_by_link(self) -> dict[int, int]:
         """Return the number of queued bytes for each bus link."""

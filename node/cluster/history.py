@@ -4,7 +4,7 @@ from typing import Final
 
 from ...gossip.messages import NodeId
 from ...gossip.state import ALL_SLOTS, ClusterState
-from ...slots.history import NO_TERM, START_COUNT_MAX, History, Term, branch_of
+from ...slots.history import NO_TERM, PRIMARY_START_COUNT_MAX, History, Term, branch_id_of
 from ..dispatch.context import NodeContext
 from ..persistence.status import Persistence
 from ..replication.state import Replication
@@ -12,11 +12,11 @@ from ..replication.state import Replication
 #: A restart doesn't change the config epoch, so this count orders the branches of one primary.
 _START_COUNT_KEY: Final = "history-starts"
 #: Older versions identified a node's data by this note.
-_OBSOLETE_DATA_SET_KEY: Final = "planner-data-set"
+_LEGACY_DATA_ID_VAR: Final = "planner-data-set"
 
 
 class ShardHistory:
-    """The `ShardContext` of a cluster node. nodes.conf must be saved after it is created."""
+    """The `BranchShardInfo` of a cluster node. nodes.conf must be saved after it is created."""
 
     def __init__(
         self,
@@ -30,13 +30,13 @@ class ShardHistory:
         self._replication = replication
         self._state = state
         text = state.extra_vars.get(_START_COUNT_KEY, "")[:10]
-        self._start_count = min(int(text), START_COUNT_MAX - 1) if text.isdigit() else 0
+        self._start_count = min(int(text), PRIMARY_START_COUNT_MAX - 1) if text.isdigit() else 0
         if state.myself.is_primary and (state.myself.slot_mask or len(state.nodes) > 1):
             self._start_count += 1
             state.extra_vars[_START_COUNT_KEY] = str(self._start_count)
-        state.extra_vars.pop(_OBSOLETE_DATA_SET_KEY, None)
-        replication.shard = self
-        replication.begin_branch()
+        state.extra_vars.pop(_LEGACY_DATA_ID_VAR, None)
+        replication.branch_shard_info = self
+        replication.begin_history_branch()
 
     def shard_id(self) -> str:
         return self._state.myself.shard_id
@@ -50,7 +50,7 @@ class ShardHistory:
             return NO_TERM
         return state.myself.config_epoch, self._start_count
 
-    def on_shard_saved(self, followed_id: NodeId | None) -> None:
+    def update_shard_id(self, followed_id: NodeId | None) -> None:
         """Keep the history's shard ID up to date, since a shard can be renamed."""
         myself, replication = self._state.myself, self._replication
         is_following = replication.is_synced and myself.replica_of == followed_id
@@ -60,21 +60,28 @@ class ShardHistory:
     def restore(self) -> None:
         """Restore the history, replication ID and offset of the data loaded at startup."""
         replication, lineage = self._replication, self._replication.lineage
-        loaded, position = self._persistence.loaded_history, self._persistence.loaded_position
-        lineage.adopt(loaded.record)
+        loaded, position = (
+            self._persistence.loaded_history,
+            self._persistence.loaded_stream_position,
+        )
+        lineage.replace_history(loaded.record)
         if not loaded.has_stored_history and self._has_shard_keys():
             lineage.assign_to_shard(self.shard_id())
         has_unknown_keys = self._context.keyspace.key_count() and not lineage.history
-        if loaded.unaccounted_bytes or has_unknown_keys or self._persistence.loaded_expired_keys:
-            branch, position = branch_of(replication.new_replid()), None
-            lineage.add_unknown_writes(max(loaded.unaccounted_bytes, 1), branch)
+        if (
+            loaded.command_bytes_after_record
+            or has_unknown_keys
+            or self._persistence.loaded_expired_keys
+        ):
+            branch, position = branch_id_of(replication.new_replid()), None
+            lineage.add_writes_of_unknown_origin(max(loaded.command_bytes_after_record, 1), branch)
         # A durable shard restores its own position.
         if position is None or self._context.config.cluster_durable:
-            replication.offset = max(replication.offset, lineage.written_offset)
+            replication.offset = max(replication.offset, lineage.last_write_offset)
         else:
-            replication.restore_position(position)
+            replication.restore_loaded_position(position)
         if not self._context.keyspace.is_replica:
-            replication.begin_branch()
+            replication.begin_history_branch()
             if self._state.replicas_of(self._state.myself):
                 replication.ensure_backlog()
 
@@ -83,13 +90,13 @@ class ShardHistory:
         state = self._state
         primary = state.primary_of(state.myself)
         mask = ALL_SLOTS if primary is None else primary.slot_mask
-        return any(mask >> slot & 1 for slot in self._context.keyspace.filled_slots())
+        return any(mask >> slot & 1 for slot in self._context.keyspace.non_empty_slots())
 
     def history_for_skipping_sync(self, *, has_functions: bool) -> History | None:
         """Return the history with which this replica may skip to the start of a branch, if any."""
         replication = self._replication
         history = replication.history_in_own_shard()
-        if history is None or replication.is_member or replication.is_applying:
+        if history is None or replication.is_durable_member or replication.is_data_ahead_of_offset:
             return None
         # A new replica has an empty history too, but starts with a snapshot, as in Redis.
         has_synced = replication.resume_point() is not None

@@ -17,20 +17,20 @@ class ClusterRuntime(Protocol):
     #: The number of links closed because they had too much unsent data.
     buffer_limit_exceeded_count: int
 
-    def save(self, stored: StoredCluster, must_sync: bool) -> None:
+    def save_nodes_conf(self, stored: StoredCluster, must_sync: bool) -> None:
         """Write nodes.conf, blocking until it is saved (and synced to disk, if `must_sync`)."""
 
-    def try_to_save(self, stored: StoredCluster, must_sync: bool) -> str:
+    def try_save_nodes_conf(self, stored: StoredCluster, must_sync: bool) -> str:
         """Try once to write nodes.conf. On failure, just return the error; otherwise return ""."""
 
     def send(self, order: Send) -> None:
         """Send a packet on a link, or drop it if the link is gone."""
 
-    def link(self, order: LinkAction) -> None:
+    def apply_link_action(self, action: LinkAction) -> None:
         """Open or close a link."""
 
-    def look_up(self, host: str, then: Callable[[str], None]) -> None:
-        """Resolve a hostname and call `then` with the address, or with "" on failure."""
+    def resolve_hostname(self, host: str, callback: Callable[[str], None]) -> None:
+        """Resolve a hostname and call `callback` with the address, or with "" on failure."""
 
     def flush(self) -> None:
         """Send as much queued data as the sockets accept, before the event loop becomes busy."""
@@ -52,7 +52,7 @@ class ClusterListener(Protocol):
 class DataGuard(Protocol):
     """Prevents a `cluster-join` node from deleting the last copy of a key (`node/planning`)."""
 
-    def prepare_discard(
+    def prepare_to_discard_keys(
         self, reason: str, slots: Collection[int] | None = None, source: History | None = None
     ) -> bool:
         """Call this right before automatically discarding the keys in some slots, or all keys.
@@ -104,7 +104,7 @@ class Planning(Protocol):
     def declare_shape(self, numbers: tuple[int, int] | None) -> None:
         """Set the number of shards and replicas, or disable planning. May raise CommandError."""
 
-    def retire(self, name: str, *, is_retired: bool) -> None:
+    def set_node_retired(self, name: str, *, is_retired: bool) -> None:
         """Retire a node by name, or undo that. May raise CommandError."""
 
     @property

@@ -22,7 +22,7 @@ from ..values.numbers import parse_integer
 ACK_TIMEOUT_MS: Final = 2000
 _MIGRATING: Final = b"MIGRATING"
 _IMPORTING: Final = b"IMPORTING"
-_TAKEN: Final = b"TAKEN"
+_TAKEN_SLOTS_KEYWORD: Final = b"TAKEN"
 NO_REPLICAS: Final = CommandError(b"NOREPLICAS Not enough good replicas to write.")
 
 OpenSlotMarks = Mapping[int, str]
@@ -47,18 +47,20 @@ class OpenSlotSender:
         peers = [peer for peer in replication.replicas if peer.has_requested_sync]
         if replication.is_replica or not peers:
             return False
-        if not all(peer.supports_slot_marks for peer in peers):
+        if not all(peer.supports_slot_migration_state for peer in peers):
             return False
         args: list[bytes] = []
         for kind, marks in ((_MIGRATING, migrating), (_IMPORTING, importing)):
             for slot, node_id in sorted(marks.items()):
                 args += (kind, b"%d" % slot, node_id.encode())
         for slot in taken:
-            args += (_TAKEN, b"%d" % slot, b"-")
+            args += (_TAKEN_SLOTS_KEYWORD, b"%d" % slot, b"-")
         mark_args = tuple(args)
         if mark_args != (self._last_sent_marks or ()):
             self._last_sent_marks = mark_args
-            replication.feed(encode_command((b"CLUSTER", b"SYNCSLOTS", b"MARKS", *mark_args)))
+            replication.append_to_stream(
+                encode_command((b"CLUSTER", b"SYNCSLOTS", b"MARKS", *mark_args))
+            )
         return True
 
     def propagate_owner(self, slots: Iterable[int], owner_id: str, epoch: int) -> None:
@@ -70,14 +72,16 @@ class OpenSlotSender:
         self._new_owner_epochs[owner_id] = epoch
         replication = self._replication
         support = [
-            peer.supports_slot_marks for peer in replication.replicas if peer.has_requested_sync
+            peer.supports_slot_migration_state
+            for peer in replication.replicas
+            if peer.has_requested_sync
         ]
         if (any(support) or not support) and replication.backlog is not None:
             ranges = SlotSet.of(slots).text().encode()
             args = b"CLUSTER", b"SYNCSLOTS", b"OWNER", owner_id.encode(), b"%d" % epoch, ranges
-            replication.feed(encode_command(args))
+            replication.append_to_stream(encode_command(args))
 
-    def propagate_current(self) -> bool:
+    def propagate_current_marks(self) -> bool:
         """Send the current marks."""
         return self.propagate(self._table.migrating, self._table.importing)
 
@@ -90,7 +94,7 @@ class OpenSlotSender:
         if self._last_sent_marks is not None:
             # The replica may have old marks, so even an empty list must be sent.
             self._last_sent_marks = (b"",)
-        self.propagate_current()
+        self.propagate_current_marks()
 
     def run_after_replicas_ack(
         self,
@@ -117,7 +121,7 @@ class OpenSlotSender:
                     return action()
                 except CommandError as failure:
                     error = failure
-            self.propagate_current()
+            self.propagate_current_marks()
             return error.encoded()
 
         return waits.wait_for_healthy_replicas(session, timeout_ms, finish)
@@ -125,7 +129,11 @@ class OpenSlotSender:
 
 def parse_open_slots(args: Sequence[bytes]) -> RecordOpenSlots | None:
     """Parse the marks received by a replica. Return None if they are invalid."""
-    found: dict[bytes, list[tuple[int, str]]] = {_MIGRATING: [], _IMPORTING: [], _TAKEN: []}
+    found: dict[bytes, list[tuple[int, str]]] = {
+        _MIGRATING: [],
+        _IMPORTING: [],
+        _TAKEN_SLOTS_KEYWORD: [],
+    }
     if len(args) % 3:
         return None
     for kind, slot_arg, node_id in zip(args[::3], args[1::3], args[2::3], strict=True):
@@ -136,5 +144,5 @@ def parse_open_slots(args: Sequence[bytes]) -> RecordOpenSlots | None:
     return RecordOpenSlots(
         tuple(found[_MIGRATING]),
         tuple(found[_IMPORTING]),
-        tuple(slot for slot, _ in found[_TAKEN]),
+        tuple(slot for slot, _ in found[_TAKEN_SLOTS_KEYWORD]),
     )

@@ -65,10 +65,10 @@ def gossip_config(config: Config, listening_port: int) -> GossipConfig:
         replicas_vote=config.cluster_replicas_vote,
         is_durable=config.cluster_durable,
         require_full_coverage=config.cluster_require_full_coverage,
-        refuse_empty_primary=config.cluster_refuse_empty_primary,
-        waits_for_all_copies=bool(config.cluster_join) and config.cluster_give_up == "never",
-        suspect_on_refusal=config.cluster_suspect_on_refusal != "no",
-        prefers_restart=_prefers_restart(config),
+        replaces_primary_with_less_data=config.cluster_refuse_empty_primary,
+        waits_for_all_shard_nodes=bool(config.cluster_join) and config.cluster_give_up == "never",
+        suspects_on_refused_connect=config.cluster_suspect_on_refusal != "no",
+        prefers_restart_to_failover=_prefers_restart_to_failover(config),
     )
 
 
@@ -84,7 +84,7 @@ def node_name(config: Config) -> str:
     return f"{host}/{config.port or config.tls_port}"
 
 
-def _prefers_restart(config: Config) -> bool:
+def _prefers_restart_to_failover(config: Config) -> bool:
     """Return whether other nodes should wait for the full node timeout if this node crashes.
 
     A durable shard has to wait for its lease to expire anyway. With `appendfsync always`, the user

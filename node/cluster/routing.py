@@ -19,10 +19,10 @@ from ...slots.router import (
     DownReason,
     Moved,
     RoutingDecision,
-    Serve,
+    ServeLocally,
     TryAgain,
 )
-from ..dispatch.checks import ClusterAware
+from ..dispatch.checks import ClusterAwareClient
 from ..dispatch.context import NodeContext
 from ..dispatch.registry import Command, Flag, Trait
 from ..dispatch.session import FORWARDER_CLIENT_NAME, Session
@@ -52,42 +52,42 @@ class Routing:
     def __init__(self, context: NodeContext, core: GossipCore, view: router.RoutingState) -> None:
         self._context = context
         self._core = core
-        self._view = view
+        self._routing_state = view
         #: One byte per slot: 1 if single-key requests can be served without further checks.
-        self.served = bytearray(SLOT_COUNT)
+        self.fast_path_slots = bytearray(SLOT_COUNT)
         #: Slots that this primary must not serve, even if it owns them according to the bus.
-        self.barred_slots: set[int] = set()
+        self.slots_not_to_serve: set[int] = set()
         self._allowed_slot_mask = _ALL_SLOTS
         context.own_slot_count = lambda: len(view.table.slots_of(view.my_id))
 
-    def settle(self, slots: Iterable[int]) -> None:
-        """Recompute `served` for the given slots."""
-        view = self._view
+    def refresh_fast_path_slots(self, slots: Iterable[int]) -> None:
+        """Recompute `fast_path_slots` for the given slots."""
+        view = self._routing_state
         table = view.table
         for slot in slots:
-            is_mine = table.owner(slot) == view.my_id and slot not in self.barred_slots
-            self.served[slot] = view.is_healthy and is_mine and slot not in table.migrating
+            is_mine = table.owner(slot) == view.my_id and slot not in self.slots_not_to_serve
+            self.fast_path_slots[slot] = view.is_healthy and is_mine and slot not in table.migrating
 
     def restrict_to_slots(self, slots: int | None) -> None:
         """Restrict serving to the slots in a bitmask, or lift the restriction if it is None."""
         slots = _ALL_SLOTS if slots is None else slots
         changed, self._allowed_slot_mask = slots ^ self._allowed_slot_mask, slots
         if changed:
-            self.barred_slots ^= set(slots_in(changed))
-            self.settle(slots_in(changed))
+            self.slots_not_to_serve ^= set(slots_in(changed))
+            self.refresh_fast_path_slots(slots_in(changed))
 
     def is_served_elsewhere(self, slot: int) -> bool:
         """Return whether all requests for a slot would get a MOVED redirect."""
-        table = self._view.table
+        table = self._routing_state.table
         owner = table.owner(slot)
         return (
-            self._view.is_healthy
+            self._routing_state.is_healthy
             and owner is not None
-            and owner != self._view.my_id
+            and owner != self._routing_state.my_id
             and slot not in table.importing
         )
 
-    def check(self, session: Session, command: Command, args: list[bytes]) -> None:
+    def check_can_serve(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Raise a redirect or cluster error unless this node can serve the request."""
         asking = session.was_asking = session.asking
         # ASKING applies to one request or one transaction.
@@ -96,7 +96,7 @@ class Routing:
         if (keys_of := command.key_finder) is None:
             if Trait.RUNS_TRANSACTION in command.traits and session.queue:
                 self._check_transaction(session, asking)
-            elif command.first_key and ClusterAware not in session.features:
+            elif command.first_key and ClusterAwareClient not in session.features:
                 raise REQUEST_SPANS_ALL_NODES
             elif Flag.WRITE in command.flags and command.full_name not in _FLUSH_COMMANDS:
                 self._check_keyless_write()
@@ -106,18 +106,18 @@ class Routing:
             slots = slots_of(keys) if len(keys) > 1 else [key_slot(keys[0])]
             slot = slots[0]
             if (
-                self.served[slot]
+                self.fast_path_slots[slot]
                 and slots.count(slot) == len(slots)
-                and (len(slots) == 1 or slot not in self._view.table.importing)
+                and (len(slots) == 1 or slot not in self._routing_state.table.importing)
             ):
                 return
-            if self._view.allow_cross_slot and self._serves_all(slots):
+            if self._routing_state.allow_cross_slot and self._serves_all_slots(slots):
                 return
         request = router.RoutingRequest(
             keys,
             is_write=Flag.WRITE in command.flags,
             spans_databases=self._spans_databases(command),
-            is_pubsub_shard=Trait.SHARD_CHANNELS in command.traits,
+            is_pubsub_shard=Trait.KEYS_ONLY_FOR_ROUTING in command.traits,
             is_migrate=Trait.MIGRATES_KEYS in command.traits,
             implies_asking=Flag.ASKING in command.flags,
         )
@@ -134,8 +134,10 @@ class Routing:
     def _spans_databases(self, command: Command) -> bool:
         return Trait.SPANS_DATABASES in command.traits and self._context.keyspace.database_count > 1
 
-    def _serves_all(self, slots: list[int]) -> bool:
-        return not self._view.table.importing and all(map(self.served.__getitem__, slots))
+    def _serves_all_slots(self, slots: list[int]) -> bool:
+        return not self._routing_state.table.importing and all(
+            map(self.fast_path_slots.__getitem__, slots)
+        )
 
     def _check_transaction(self, session: Session, asking: bool) -> None:
         """Recheck the keys of all queued commands, because slots may have moved since MULTI."""
@@ -146,10 +148,10 @@ class Routing:
             is_write = is_write or Flag.WRITE in command.flags
             if command.key_finder is not None:
                 keys += command.key_finder(args)
-                is_pubsub_shard = is_pubsub_shard and Trait.SHARD_CHANNELS in command.traits
+                is_pubsub_shard = is_pubsub_shard and Trait.KEYS_ONLY_FOR_ROUTING in command.traits
         request = router.RoutingRequest(
             keys,
-            is_queued_write=is_write,
+            has_queued_write=is_write,
             is_pubsub_shard=is_pubsub_shard and bool(keys),
             spans_databases=spans_databases,
         )
@@ -160,19 +162,21 @@ class Routing:
     ) -> RoutingDecision:
         exists = session.db.exists
         is_readonly = ReadonlyMode in session.features
-        view = self._view
+        view = self._routing_state
         decision = router.route(view, request, exists, is_asking=asking, is_readonly=is_readonly)
         may_be_barred = (
-            self.barred_slots and isinstance(decision, Serve) and view.primary_id is None
+            self.slots_not_to_serve
+            and isinstance(decision, ServeLocally)
+            and view.primary_id is None
         )
-        if may_be_barred and not self.barred_slots.isdisjoint(map(key_slot, request.keys)):
+        if may_be_barred and not self.slots_not_to_serve.isdisjoint(map(key_slot, request.keys)):
             return ClusterDown(DownReason.SLOT_UNASSIGNED)
         return decision
 
     def ask_redirect_to_primary(self, session: Session, key: bytes) -> CommandError | None:
         """Return an ASK redirect to the primary that owns a key, or None if it has no owner."""
         slot = key_slot(key)
-        owner = self._view.table.owner(slot)
+        owner = self._routing_state.table.owner(slot)
         return None if owner is None else self.error_for(Ask(slot, owner), session)
 
     def _raise_redirect(self, decision: RoutingDecision, session: Session) -> None:
@@ -183,7 +187,7 @@ class Routing:
     def error_for(self, decision: RoutingDecision, session: Session) -> CommandError | None:
         """Convert a routing decision to an error reply, or None if the request is served here."""
         match decision:
-            case Serve():
+            case ServeLocally():
                 return None
             case Moved(slot, node_id):
                 return RedirectError(
@@ -202,34 +206,34 @@ class Routing:
 
     def own_address(self) -> Address:
         """Return this node's address for forwarded requests. The host may be unknown."""
-        return self._client_address(self._view.my_id)
+        return self._client_address(self._routing_state.my_id)
 
-    def primaries(self) -> dict[Address, NodeId]:
+    def primary_ids_by_address(self) -> dict[Address, NodeId]:
         """Map the client address of each slot owner to its ID, ordered by first slot."""
         owners = sorted(
-            self._core.state.owners.values(), key=lambda node: node.slot_mask & -node.slot_mask
+            self._core.state.slot_owners.values(), key=lambda node: node.slot_mask & -node.slot_mask
         )
         return {self._client_address(node.node_id): node.node_id for node in owners}
 
-    def silence_ms(self, node_id: NodeId) -> float:
+    def node_silence_ms(self, node_id: NodeId) -> float:
         """Return the time since the last bus message from a node."""
         node = self._core.state.nodes.get(node_id)
         if node is None:
             return inf
-        if node_id == self._view.my_id:
+        if node_id == self._routing_state.my_id:
             return 0
         last_received_ms = max(node.data_received_at or 0, node.pong_received_at or 0)
         return self._context.clock.monotonic_ms - last_received_ms
 
     def _client_address(self, node_id: NodeId) -> Address:
         viewer = views.ClientViewOptions(
-            tls=self._context.config.tls_cluster, endpoint=EndpointType.IP
+            tls=self._context.config.tls_cluster, endpoint_type=EndpointType.IP
         )
         host, _, port = views.redirect_address(self._core, node_id, viewer).rpartition(":")
         return Address(host, int(port))
 
     def _redirect_address(self, node_id: NodeId, session: Session) -> str:
-        return views.redirect_address(self._core, node_id, self.viewer(session))
+        return views.redirect_address(self._core, node_id, self.client_view_options(session))
 
     def endpoints_of(self, node_id: NodeId) -> Endpoints:
         """Return a node's addresses for maintenance notifications, which clients connect to."""
@@ -238,13 +242,15 @@ class Routing:
             self._context.config.cluster_preferred_endpoint_type == EndpointType.HOSTNAME.value
         )
         endpoint = EndpointType.HOSTNAME if uses_names else EndpointType.IP
-        viewers = (views.ClientViewOptions(tls=tls, endpoint=endpoint) for tls in (False, True))
+        viewers = (
+            views.ClientViewOptions(tls=tls, endpoint_type=endpoint) for tls in (False, True)
+        )
         return Endpoints(*(views.redirect_address(self._core, node_id, each) for each in viewers))
 
-    def viewer(self, session: Session) -> views.ClientViewOptions:
+    def client_view_options(self, session: Session) -> views.ClientViewOptions:
         """Return the endpoint type and port type to use in addresses sent to this client."""
         preferred = EndpointType(self._context.config.cluster_preferred_endpoint_type)
         # Forwarding nodes always get IPs. The other endpoint types are meant for clients, which may
         # be on a different network.
         endpoint = EndpointType.IP if session.name == FORWARDER_CLIENT_NAME else preferred
-        return views.ClientViewOptions(tls=session.uses_tls, endpoint=endpoint)
+        return views.ClientViewOptions(tls=session.uses_tls, endpoint_type=endpoint)

@@ -34,19 +34,19 @@ class ShutdownHandover:
     def set_stopping(self, *, is_stopping: bool) -> None:
         """Record that a shutdown has started or was canceled."""
         self._chosen_replica = None
-        self._cluster.shard.set_stopping(is_stopping=is_stopping)
+        self._cluster.durable_shard.set_stopping(is_stopping=is_stopping)
 
     def may_stop(self) -> bool:
         """Return whether this node can stop without affecting the primary of a durable shard."""
-        return self._cluster.shard.may_stop
+        return self._cluster.durable_shard.may_stop
 
     def hand_over(self, current: Sequence[ConnectedReplica]) -> bool:
         """Advance the handover. Return False if there is no successor.
 
         `current` lists the replicas that are fully caught up.
         """
-        if self._cluster.shard.controls_role:
-            return self._cluster.shard.hand_over()
+        if self._cluster.durable_shard.controls_replication_role:
+            return self._cluster.durable_shard.hand_over_leadership()
         now_ms = self._context.clock.monotonic_ms
         if (self._cluster.core.state.epoch_frozen_until or 0) > now_ms:
             # The successor must first receive the result of a slot handover.
@@ -62,7 +62,7 @@ class ShutdownHandover:
             if (node_id := self._replica_id(peer)) is not None:
                 self._context.log.notice(f"Asking replica {node_id} to take over.")
                 args = (b"CLUSTER", b"FAILOVER", b"FORCE", b"REPLICAID", node_id.encode())
-                self._replication.feed(encode_command(args))
+                self._replication.append_to_stream(encode_command(args))
                 self._chosen_replica, self._replica_last_seen_ms = peer, now_ms
                 return True
         return False

@@ -2,8 +2,8 @@
 
 A slot's table is detached from the database in a single step and freed later. Replicas and the AOF
 need an explicit deletion for every key, which can be slow, so deletions are propagated by a chore.
-This is safe as long as no client can write to the slot: `flush()` sends the remaining deletions
-before the slot is assigned to this node again.
+This is safe as long as no client can write to the slot: `propagate_pending()` sends the remaining
+deletions before the slot is assigned to this node again.
 """
 
 from collections import OrderedDict
@@ -15,9 +15,9 @@ from ..dispatch.context import NodeContext
 from ..protocol_events import SlotKeysDeleted
 
 #: The number of pending slots at which the chore gets its maximum share of time.
-_HIGH_BACKLOG: Final = 4096
+_HIGH_BACKLOG_SLOTS: Final = 4096
 #: The maximum number of keys per UNLINK command.
-_PORTION: Final = 200
+_KEYS_PER_UNLINK_MAX: Final = 200
 
 
 class SlotTrimmer:
@@ -26,7 +26,7 @@ class SlotTrimmer:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         #: (Slot, database) -> keys whose deletion has not been propagated yet.
-        self._pending: OrderedDict[tuple[int, int], list[bytes]] = OrderedDict()
+        self._unpropagated_keys: OrderedDict[tuple[int, int], list[bytes]] = OrderedDict()
         #: The number of slots removed from a database, and how many of them were fully propagated
         #: or canceled.
         self.started_count = 0
@@ -35,20 +35,23 @@ class SlotTrimmer:
         #: The number of keys propagated since the queue was last empty.
         self.propagated_key_count = 0
         context.chores.add(
-            "trimming", self._step, self._pending.__len__, high_backlog=_HIGH_BACKLOG
+            "trimming",
+            self._propagate_until_time_up,
+            self._unpropagated_keys.__len__,
+            high_backlog=_HIGH_BACKLOG_SLOTS,
         )
 
     @property
     def pending_slot_count(self) -> int:
         """The number of slots with keys to propagate."""
-        return len(self._pending)
+        return len(self._unpropagated_keys)
 
     @property
     def pending_key_count(self) -> int:
         """The number of keys to propagate."""
-        return sum(map(len, self._pending.values()))
+        return sum(map(len, self._unpropagated_keys.values()))
 
-    def drop(self, slots: Iterable[int]) -> int:
+    def delete_slot_keys(self, slots: Iterable[int]) -> int:
         """Delete all keys in the given slots and return how many were deleted."""
         slots = list(slots)
         count = sum(
@@ -57,10 +60,10 @@ class SlotTrimmer:
         )
         if count:
             self._context.observers.notify(SlotKeysDeleted(count))
-        self.flush_if_durable(slots)
+        self.propagate_pending_if_durable(slots)
         return count
 
-    def flush_if_durable(self, slots: Iterable[int]) -> None:
+    def propagate_pending_if_durable(self, slots: Iterable[int]) -> None:
         """Propagate deletions immediately in a durable shard, where data must match the log.
 
         Otherwise, primary A could delete keys, step down before notifying replica A1, and be
@@ -68,20 +71,20 @@ class SlotTrimmer:
         would reappear on A1.
         """
         if self._context.config.cluster_durable:
-            self.flush(slots)
+            self.propagate_pending(slots)
 
     def _delete_from_database(self, database: Database, slots: list[int]) -> int:
         effects = self._context.keyspace.effects
-        filled = [slot for slot in slots if database.keys_in_slot(slot)]
+        filled = [slot for slot in slots if database.count_keys_in_slot(slot)]
         for slot in filled:
             keys = database.keys_of_slot(slot)
             if effects.wants_events:
                 for key in keys:
                     effects.record_change(database.index, key, "g", b"")
             self.queue_deletions(database.index, slot, keys)
-        count = sum(map(database.keys_in_slot, filled))
+        count = sum(map(database.count_keys_in_slot, filled))
         if count:
-            self._context.garbage.take(database.take_slots(filled))
+            self._context.lazy_free.enqueue_removed_keys(database.take_slots(filled))
             effects.deliver()
         return count
 
@@ -90,47 +93,49 @@ class SlotTrimmer:
         if not keys:
             return
         slot_and_db = slot, database
-        self.started_count += slot_and_db not in self._pending
-        if self._context.keyspace.effects.observed:
-            if not self._pending:
+        self.started_count += slot_and_db not in self._unpropagated_keys
+        if self._context.keyspace.effects.has_consumers:
+            if not self._unpropagated_keys:
                 self.propagated_key_count = 0
-            self._pending.setdefault(slot_and_db, []).extend(keys)
+            self._unpropagated_keys.setdefault(slot_and_db, []).extend(keys)
         else:
-            self.completed_count += slot_and_db not in self._pending
+            self.completed_count += slot_and_db not in self._unpropagated_keys
 
     def discard_pending(self) -> None:
         """Drop all pending deletions, because a replica doesn't propagate anything itself."""
-        self.cancelled_count += len(self._pending)
-        self._pending.clear()
+        self.cancelled_count += len(self._unpropagated_keys)
+        self._unpropagated_keys.clear()
 
-    def flush(self, slots: Iterable[int]) -> None:
+    def propagate_pending(self, slots: Iterable[int]) -> None:
         """Propagate all pending deletions for these slots, before they become writable again."""
-        if not self._pending:
+        if not self._unpropagated_keys:
             return
         requested = set(slots)
         for slot_and_db in [
-            slot_and_db for slot_and_db in self._pending if slot_and_db[0] in requested
+            slot_and_db for slot_and_db in self._unpropagated_keys if slot_and_db[0] in requested
         ]:
             self.completed_count += 1
-            self._propagate(slot_and_db[1], self._pending.pop(slot_and_db))
+            self._propagate(slot_and_db[1], self._unpropagated_keys.pop(slot_and_db))
 
-    def _step(self, is_time_up: Callable[[], bool]) -> bool:
+    def _propagate_until_time_up(self, is_time_up: Callable[[], bool]) -> bool:
         """Propagate pending deletions until time is up. Return whether any remain."""
-        while self._pending:
-            slot_and_db, keys = next(iter(self._pending.items()))
-            batch = keys[-_PORTION:]
-            del keys[-_PORTION:]
+        while self._unpropagated_keys:
+            slot_and_db, keys = next(iter(self._unpropagated_keys.items()))
+            batch = keys[-_KEYS_PER_UNLINK_MAX:]
+            del keys[-_KEYS_PER_UNLINK_MAX:]
             if not keys:
                 self.completed_count += 1
-                del self._pending[slot_and_db]
+                del self._unpropagated_keys[slot_and_db]
             self._propagate(slot_and_db[1], batch)
             if is_time_up():
                 break
-        return bool(self._pending)
+        return bool(self._unpropagated_keys)
 
     def _propagate(self, database: int, keys: list[bytes]) -> None:
         effects = self._context.keyspace.effects
         self.propagated_key_count += len(keys)
-        for start in range(0, len(keys), _PORTION):
-            effects.propagate_before(database, (b"UNLINK", *keys[start : start + _PORTION]))
+        for start in range(0, len(keys), _KEYS_PER_UNLINK_MAX):
+            effects.propagate_before(
+                database, (b"UNLINK", *keys[start : start + _KEYS_PER_UNLINK_MAX])
+            )
             effects.deliver()

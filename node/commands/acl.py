@@ -15,7 +15,7 @@ from ..dispatch.registry import ACL_CATEGORIES, Command, command, since
 from ..dispatch.session import Session
 from ..errors import CommandError, as_c_string, subcommand_syntax_error, wrong_arity
 from ..resp.encoder import OK, SetReply, bulk, bulk_array, integer
-from .containers import declare_container_command
+from .container_commands import declare_container_command
 
 _ADMIN_FLAGS: Final = "admin noscript loading stale"
 _NON_ADMIN_FLAGS: Final = "noscript loading stale"
@@ -93,8 +93,8 @@ def get_user(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
     root, *others = user.selectors
     return session.encoder.encode(
         {
-            "flags": SetReply(flag.word for flag in UserFlag if flag in user.flags),
-            "passwords": user.passwords,
+            "flags": SetReply(flag.rule_name for flag in UserFlag if flag in user.flags),
+            "passwords": user.password_hashes,
             **({"password-files": user.password_files} if user.password_files else {}),
             **_selector_fields(root),
             "selectors": [_selector_fields(selector) for selector in others],
@@ -106,21 +106,21 @@ def get_user(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
 @since("6.0.0", _PER_USER_COMPLEXITY)
 def acl_list(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
     """Returns all users with their rules, in the format of ACL files."""
-    return bulk_array([format_user_line(user) for user in accounts.in_order()])
+    return bulk_array([format_user_line(user) for user in accounts.sorted_users()])
 
 
 @command("ACL USERS", _ADMIN_FLAGS)
 @since("6.0.0", _PER_USER_COMPLEXITY)
 def acl_users(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
     """Returns the names of all users."""
-    return bulk_array([user.name for user in accounts.in_order()])
+    return bulk_array([user.name for user in accounts.sorted_users()])
 
 
 @command("ACL WHOAMI", _NON_ADMIN_FLAGS)
 @since("6.0.0")
 def who_am_i(session: Session, args: list[bytes]) -> bytes:
     """Returns the user name of this connection."""
-    return bulk(session.account.name)
+    return bulk(session.acl_user.name)
 
 
 # --- help with rules -------------------------------------------------------------------------
@@ -163,7 +163,7 @@ def dry_run(session: Session, args: list[bytes], gate: Gate, accounts: Accounts)
     if user is None:
         raise CommandError(b"ERR User '%b' not found" % as_c_string(args[2]))
     request = args[3:]
-    target_command = gate.find(request[0])
+    target_command = gate.find_command(request[0])
     if target_command is not None and target_command.subcommands and len(request) > 1:
         target_command = target_command.subcommands.get(request[1].upper())
     if target_command is None:
@@ -194,13 +194,13 @@ def _detailed_denial_message(
         case DenialReason.DATABASE:
             # If the selected database is the one denied, Valkey reports the command name in its
             # place. Do the same.
-            database = as_c_string(request[denial.position])
+            database = as_c_string(request[denial.arg_index])
             return b"User %b has no permissions to access database %b" % (user.name, database)
         case DenialReason.KEY:
             subject_kind = b"key"
         case _:
             subject_kind = b"channel"
-    subject = request[denial.position]
+    subject = request[denial.arg_index]
     return b"User %b has no permissions to access the '%b' %b" % (user.name, subject, subject_kind)
 
 
@@ -229,9 +229,9 @@ def acl_log(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
 def _log_entry_fields(entry: LogEntry, now_ms: int) -> dict[str, object]:
     return {
         "count": entry.count,
-        "reason": entry.reason.word,
+        "reason": entry.reason.acl_log_name,
         "context": entry.context,
-        "object": entry.subject,
+        "object": entry.denied_object,
         "username": entry.user,
         "age-seconds": (now_ms - entry.updated_ms) / 1000,
         "client-info": entry.client,
@@ -248,7 +248,7 @@ def _log_entry_fields(entry: LogEntry, now_ms: int) -> dict[str, object]:
 @since("6.0.0", _PER_USER_COMPLEXITY)
 def acl_load(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
     """Replaces all users with those in the ACL file."""
-    if accounts.file is None:
+    if accounts.acl_file is None:
         raise _NO_ACL_FILE
     try:
         accounts.load_file(session)
@@ -261,7 +261,7 @@ def acl_load(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
 @since("6.0.0", _PER_USER_COMPLEXITY, tips="request_policy:all_nodes response_policy:all_succeeded")
 def acl_save(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
     """Saves all users to the ACL file."""
-    if accounts.file is None:
+    if accounts.acl_file is None:
         raise _NO_ACL_FILE
     try:
         accounts.save_file()

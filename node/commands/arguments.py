@@ -10,7 +10,7 @@ from ..values.numbers import parse_integer
 
 def parse_signed_count(call: Call, index: int) -> int:
     """Parse a count whose sign is significant, for example to indicate a direction."""
-    number = call.integer(index)
+    number = call.int_arg(index)
     if number == INTEGER_MINIMUM:
         # Its negation is not a 64-bit integer.
         raise COUNT_OUT_OF_RANGE

@@ -8,7 +8,7 @@ overflow.
 from collections.abc import Sequence
 from typing import Final
 
-from ...slots.keyspec import one_key
+from ...slots.keyspec import single_key_spec
 from ..core import in_core
 from ..core.call.call import (
     INTEGER_MAXIMUM,
@@ -19,15 +19,15 @@ from ..core.call.call import (
     is_integer,
     parse_int_or_raise,
     set_byte,
-    size_of,
+    slice_length,
     substring,
 )
 from ..dispatch.acl.access import READ, READ_WRITE
 from ..dispatch.registry import (
-    EDITS_STRING,
+    EDITS_STRING_TRAITS,
     READ_KEY,
     READ_UPDATE_KEY,
-    READS_STRING,
+    READS_STRING_TRAITS,
     command_group,
     since,
 )
@@ -54,7 +54,7 @@ def _parse_bit_offset(call: Call, index: int, bits: int) -> int:
     arg = call.arg(index)
     is_field_index = bits > 0 and byte_at(arg, 0) == _FIELD_INDEX_PREFIX
     if is_field_index:
-        arg = substring(arg, 1, size_of(arg))
+        arg = substring(arg, 1, slice_length(arg))
     offset: int = parse_int_or_raise(arg) if is_integer(arg) else -1
     if offset < 0 or offset > INTEGER_MAXIMUM >> 7:
         raise _BAD_OFFSET
@@ -103,35 +103,37 @@ def _write_sum_to_bits(
         )
 
 
-@command("SETBIT key offset value:integer", "write denyoom", READ_UPDATE_KEY, traits=EDITS_STRING)
+@command(
+    "SETBIT key offset value:integer", "write denyoom", READ_UPDATE_KEY, traits=EDITS_STRING_TRAITS
+)
 @since("2.2.0")
 @in_core
 def setbit(call: Call) -> None:
     """Sets a bit of a string, and returns the old one."""
-    offset, bit = _parse_bit_offset(call, 2, 0), call.non_negative_integer(3)
+    offset, bit = _parse_bit_offset(call, 2, 0), call.non_negative_int_arg(3)
     if not 0 <= bit <= 1:
         raise _BAD_BIT
-    text = call.string(1)
+    text = call.key_string(1)
     old = _read_bits(text, offset, 1, False)
-    if old != bit or offset >> 3 >= size_of(text):
-        _write_sum_to_bits(call.edit(1, text, (offset >> 3) + 1), offset, 1, bit, 0)
-        call.edited(1, b"setbit", 1)
+    if old != bit or offset >> 3 >= slice_length(text):
+        _write_sum_to_bits(call.editable_string(1, text, (offset >> 3) + 1), offset, 1, bit, 0)
+        call.record_string_edit(1, b"setbit", 1)
     call.reply_integer(old)
 
 
-@command("GETBIT key offset", "readonly fast", READ_KEY, traits=READS_STRING)
+@command("GETBIT key offset", "readonly fast", READ_KEY, traits=READS_STRING_TRAITS)
 @since("2.2.0")
 @in_core
 def getbit(call: Call) -> None:
     """Returns a bit of a string."""
     offset = _parse_bit_offset(call, 2, 0)
-    call.reply_integer(_read_bits(call.string(1), offset, 1, False))
+    call.reply_integer(_read_bits(call.key_string(1), offset, 1, False))
 
 
 # --- BITFIELD ------------------------------------------------------------------------------------
 
 
-def _is_signed(call: Call, index: int) -> bool:
+def _is_signed_type(call: Call, index: int) -> bool:
     return byte_at(call.arg(index), 0) == _SIGNED_PREFIX
 
 
@@ -149,7 +151,7 @@ def _parse_bit_width(call: Call, index: int) -> int:
     bits: int = (
         parse_int_or_raise(substring(arg, 1, end)) if is_integer(substring(arg, 1, end)) else 0
     )
-    if not 1 <= bits <= (64 if _is_signed(call, index) else 63):
+    if not 1 <= bits <= (64 if _is_signed_type(call, index) else 63):
         raise _BAD_TYPE
     return bits
 
@@ -180,7 +182,7 @@ def _required_string_length(call: Call) -> int:
             bits = _parse_bit_width(call, index + 1)
             offset = _parse_bit_offset(call, index + 2, bits)
             if count == 4:
-                call.integer(index + 3)
+                call.int_arg(index + 3)
                 size = max(size, (offset + bits + 7) >> 3)
         elif not (
             call.is_option(index + 1, b"WRAP")
@@ -211,8 +213,8 @@ def _run_set_or_incrby(
     `overflow_arg_index` is the index of the argument that holds the OVERFLOW type, or 0 if there is
     none.
     """
-    bits, is_signed = _parse_bit_width(call, index + 1), _is_signed(call, index + 1)
-    offset, amount = _parse_bit_offset(call, index + 2, bits), call.integer(index + 3)
+    bits, is_signed = _parse_bit_width(call, index + 1), _is_signed_type(call, index + 1)
+    offset, amount = _parse_bit_offset(call, index + 2, bits), call.int_arg(index + 3)
     old, is_set = _read_bits(text, offset, bits, is_signed), call.is_option(index, b"SET")
     highest: int = INTEGER_MAXIMUM >> ((64 if is_signed else 63) - bits)
     lowest: int = -highest - 1 if is_signed else 0
@@ -235,7 +237,7 @@ def _run_set_or_incrby(
 
 def _run_operations(call: Call, text: Slice, has_grown: bool) -> int:
     """Run the already validated operations and return the number of changes."""
-    reply_position = call.position()
+    reply_position = call.reply_position()
     index: int = 2
     overflow_arg_index: int = 0
     replies: int = 0
@@ -247,12 +249,12 @@ def _run_operations(call: Call, text: Slice, has_grown: bool) -> int:
         elif count == 3:
             bits = _parse_bit_width(call, index + 1)
             offset = _parse_bit_offset(call, index + 2, bits)
-            call.reply_integer(_read_bits(text, offset, bits, _is_signed(call, index + 1)))
+            call.reply_integer(_read_bits(text, offset, bits, _is_signed_type(call, index + 1)))
         else:
             changes += _run_set_or_incrby(call, index, text, overflow_arg_index, has_grown)
         replies += count > 2
         index += count
-    call.wrap_array(reply_position, replies)
+    call.wrap_replies_in_array(reply_position, replies)
     return changes
 
 
@@ -275,9 +277,13 @@ def _bitfield_key_access(args: Sequence[bytes]) -> int:
     "BITFIELD key [operation:oneof(GET encoding offset|write:block([OVERFLOW WRAP|SAT|FAIL] "
     "(SET encoding offset value:integer|INCRBY encoding offset increment:integer)))]...",
     "write denyoom",
-    (one_key(1, "RW", "ACCESS", "UPDATE", "VARIABLE_FLAGS", notes="`GET` alone only reads it"),),
+    (
+        single_key_spec(
+            1, "RW", "ACCESS", "UPDATE", "VARIABLE_FLAGS", notes="`GET` alone only reads it"
+        ),
+    ),
     access=_bitfield_key_access,
-    traits=EDITS_STRING,
+    traits=EDITS_STRING_TRAITS,
 )
 @since("3.2.0", "O(1) for each operation")
 @in_core
@@ -286,24 +292,27 @@ def bitfield(call: Call) -> None:
     size = _required_string_length(call)
     if not size:
         call.treat_as_read()
-        _run_operations(call, call.string(1), False)
+        _run_operations(call, call.key_string(1), False)
         return
-    text = call.string(1)
-    has_grown = size > size_of(text)
-    changes = _run_operations(call, call.edit(1, text, size), has_grown)
+    text = call.key_string(1)
+    has_grown = size > slice_length(text)
+    changes = _run_operations(call, call.editable_string(1, text, size), has_grown)
     if changes:
-        call.edited(1, b"setbit", changes)
+        call.record_string_edit(1, b"setbit", changes)
     elif has_grown:
         # As in Redis, the string grows even if every operation fails, so the command must still be
         # replicated.
-        call.edited(1, b"", 0)
+        call.record_string_edit(1, b"", 0)
         call.propagate_as(b"BITFIELD", call.count - 1)
         for index in range(1, call.count):
             call.propagate_arg(call.arg(index))
 
 
 @command(
-    "BITFIELD_RO key [GET (encoding offset)]...", "readonly fast", READ_KEY, traits=READS_STRING
+    "BITFIELD_RO key [GET (encoding offset)]...",
+    "readonly fast",
+    READ_KEY,
+    traits=READS_STRING_TRAITS,
 )
 @since("6.0.0", "O(1) for each operation")
 @in_core
@@ -311,4 +320,4 @@ def bitfield_ro(call: Call) -> None:
     """Reads integers of any width in a string."""
     if _required_string_length(call):
         raise _BITFIELD_RO_ONLY_GET
-    _run_operations(call, call.string(1), False)
+    _run_operations(call, call.key_string(1), False)

@@ -6,9 +6,15 @@ the same order as Redis (some are only validated if the key exists) and records 
 
 from typing import Final
 
-from ...slots.keyspec import key_range, one_key
+from ...slots.keyspec import key_range_spec, single_key_spec
 from ..core.call.call import parse_int_or_raise
-from ..dispatch.registry import EDITS_STRING, READ_KEY, READS_STRING, command_group, since
+from ..dispatch.registry import (
+    EDITS_STRING_TRAITS,
+    READ_KEY,
+    READS_STRING_TRAITS,
+    command_group,
+    since,
+)
 from ..dispatch.session import Session
 from ..errors import SYNTAX_ERROR, CommandError
 from ..resp.encoder import ZERO, integer
@@ -29,7 +35,10 @@ def _parse_is_bit_unit(unit: bytes) -> bool:
 
 
 @command(
-    "BITCOUNT key [range:block(start end [BYTE|BIT])]", "readonly", READ_KEY, traits=READS_STRING
+    "BITCOUNT key [range:block(start end [BYTE|BIT])]",
+    "readonly",
+    READ_KEY,
+    traits=READS_STRING_TRAITS,
 )
 @since("2.6.0", "O(N), N bytes examined")
 def bitcount(session: Session, args: list[bytes]) -> bytes:
@@ -40,7 +49,7 @@ def bitcount(session: Session, args: list[bytes]) -> bytes:
     start = parse_int_or_raise(args[2]) if count > 2 else 0
     end = parse_int_or_raise(args[3]) if count > 2 else -1
     in_bits = count == 5 and _parse_is_bit_unit(args[4])
-    value = session.db.string(args[1])
+    value = session.db.get_string(args[1])
     return ZERO if value is None else integer(bitstrings.count_bits(value, start, end, in_bits))
 
 
@@ -48,7 +57,7 @@ def bitcount(session: Session, args: list[bytes]) -> bytes:
     "BITPOS key bit [range:block(start [end-unit:block(end [BYTE|BIT])])]",
     "readonly",
     READ_KEY,
-    traits=READS_STRING,
+    traits=READS_STRING_TRAITS,
 )
 @since("2.8.7", "O(N), N bytes examined")
 def bitpos(session: Session, args: list[bytes]) -> bytes:
@@ -62,7 +71,7 @@ def bitpos(session: Session, args: list[bytes]) -> bytes:
     start = parse_int_or_raise(args[3]) if count > 3 else None
     in_bits = count == 6 and _parse_is_bit_unit(args[5])
     end = parse_int_or_raise(args[4]) if count > 4 else None
-    value = session.db.string(args[1])
+    value = session.db.get_string(args[1])
     if value is None:
         return integer(-1) if bit else ZERO
     return integer(bitstrings.find_bit(value, bit, start, end, in_bits))
@@ -71,8 +80,8 @@ def bitpos(session: Session, args: list[bytes]) -> bytes:
 @command(
     "BITOP AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destkey key...",
     "write denyoom",
-    (one_key(2, "OW", "UPDATE"), key_range(3, "RO", "ACCESS")),
-    traits=EDITS_STRING,
+    (single_key_spec(2, "OW", "UPDATE"), key_range_spec(3, "RO", "ACCESS")),
+    traits=EDITS_STRING_TRAITS,
 )
 @since("2.6.0", "O(N), N bytes in the longest string")
 def bitop(session: Session, args: list[bytes]) -> bytes:
@@ -88,13 +97,13 @@ def bitop(session: Session, args: list[bytes]) -> bytes:
         )
     db = session.db
     destination = args[2]
-    values = [db.string(key) or b"" for key in args[3:]]
+    values = [db.get_string(key) or b"" for key in args[3:]]
     result = bitstrings.apply_bitop(operation, values)
     if result:
         db.set(destination, result)
-        db.changed(destination, "$", b"set")
+        db.record_change(destination, "$", b"set")
         if operation not in _LEGACY_BITOP_OPERATIONS:
             db.effects.propagate_instead(db.index, (b"SET", destination, result))
     elif db.delete(destination):
-        db.changed(destination, "g", b"del")
+        db.record_change(destination, "g", b"del")
     return integer(len(result))

@@ -49,4 +49,4 @@ def run_or_block(
         # Reply like the non-blocking variant, whose null differs from the timeout reply.
         return session.encoder.null
     null: bytes = session.encoder.null_array
-    return blocked.wait(session, keys, timeout_ms, attempt, null) if keys else null
+    return blocked.block_on_keys(session, keys, timeout_ms, attempt, null) if keys else null

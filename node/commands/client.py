@@ -10,7 +10,7 @@ from ..dispatch.session import ClientFeature, ClientKind, Session
 from ..dispatch.transaction import ClientWatchState
 from ..errors import SYNTAX_ERROR, CommandError, subcommand_syntax_error
 from ..features.blocking import parse_milliseconds_timeout
-from ..features.client_eviction import NoEvict, client_bytes, queued_bytes
+from ..features.client_eviction import NoEvict, client_bytes, queued_transaction_bytes
 from ..features.pubsub import Subscriptions
 from ..features.tracking import TrackingState
 from ..replication.rejections import RedirectCapability
@@ -18,12 +18,12 @@ from ..replication.replica import LinkState
 from ..replication.state import Replication
 from ..resp.encoder import OK, bulk, integer
 from .client_filters import CLIENT_FILTER_SYNTAX, client_capabilities, client_flags, select_clients
-from .containers import declare_container_command
+from .container_commands import declare_container_command
 
 _ALWAYS_ALLOWED_FLAGS = "noscript loading stale"
 _ADMIN_FLAGS = "admin noscript loading stale"
-_HARMLESS_TRAITS = (Trait.ALLOWED_IN_DEBUG_SCRIPTS,)
-_UNBLOCKED = CommandError(b"UNBLOCKED client unblocked via CLIENT UNBLOCK")
+_DEBUG_SCRIPT_SAFE_TRAITS = (Trait.ALLOWED_IN_DEBUG_SCRIPTS,)
+_UNBLOCKED_ERROR = CommandError(b"UNBLOCKED client unblocked via CLIENT UNBLOCK")
 
 _KEEPS_CACHING_TRAITS = (Trait.KEEPS_CLIENT_CACHING,)
 declare_container_command(
@@ -58,7 +58,7 @@ def client_setname(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("CLIENT GETNAME", _ALWAYS_ALLOWED_FLAGS, traits=_HARMLESS_TRAITS)
+@command("CLIENT GETNAME", _ALWAYS_ALLOWED_FLAGS, traits=_DEBUG_SCRIPT_SAFE_TRAITS)
 @since("2.6.9")
 def client_getname(session: Session, args: list[bytes]) -> bytes:
     """Returns the name of this connection."""
@@ -88,11 +88,11 @@ def client_setinfo(session: Session, args: list[bytes]) -> bytes:
 def client_capa(session: Session, args: list[bytes]) -> bytes:
     """Declares client capabilities; with REDIRECT, replicas redirect to their primary."""
     if b"REDIRECT" in map(bytes.upper, args[2:]):
-        session.start(RedirectCapability())
+        session.start_feature(RedirectCapability())
     return OK
 
 
-@command("CLIENT ID", _ALWAYS_ALLOWED_FLAGS, traits=_HARMLESS_TRAITS)
+@command("CLIENT ID", _ALWAYS_ALLOWED_FLAGS, traits=_DEBUG_SCRIPT_SAFE_TRAITS)
 @since("5.0.0")
 def client_id(session: Session, args: list[bytes]) -> bytes:
     """Returns the ID of this connection."""
@@ -104,11 +104,14 @@ def client_id(session: Session, args: list[bytes]) -> bytes:
 
 def format_client_info(session: Session) -> bytes:
     """Return the CLIENT LIST line for a connection, without the trailing newline."""
-    now_ms = session.context.clock.steady_ms
+    now_ms = session.context.clock.unfrozen_now_ms
     pending = session.stream.pending_bytes
     last = session.last_command
-    subscriptions, watch = session.feature(Subscriptions), session.feature(ClientWatchState)
-    tracker = session.feature(TrackingState)
+    subscriptions, watch = (
+        session.feature_state(Subscriptions),
+        session.feature_state(ClientWatchState),
+    )
+    tracker = session.feature_state(TrackingState)
     fields = {
         "id": session.id,
         "addr": session.address,
@@ -128,16 +131,16 @@ def format_client_info(session: Session) -> bytes:
         "qbuf": pending,
         "qbuf-free": 0,
         "argv-mem": 0,
-        "multi-mem": queued_bytes(session),
+        "multi-mem": queued_transaction_bytes(session),
         "rbs": 0,
         "rbp": 0,
         "obl": 0,
         "oll": 1 if session.output_bytes else 0,
-        "omem": session.output_bytes + session.spooled_stream_bytes,
+        "omem": session.output_bytes + session.spooled_replication_bytes,
         "tot-mem": client_bytes(session),
         "events": "rw" if session.output_bytes else "r",
         "cmd": last.full_name if last is not None else "NULL",
-        "user": session.account.name.decode("latin-1"),
+        "user": session.acl_user.name.decode("latin-1"),
         "redir": tracker.redirect_id if tracker is not None else -1,
         "resp": session.encoder.protocol,
         "lib-name": session.library_name.decode("latin-1"),
@@ -149,7 +152,7 @@ def format_client_info(session: Session) -> bytes:
     return " ".join(f"{name}={value}" for name, value in fields.items()).encode("latin-1")
 
 
-@command(f"CLIENT LIST {CLIENT_FILTER_SYNTAX}", _ADMIN_FLAGS, traits=_HARMLESS_TRAITS)
+@command(f"CLIENT LIST {CLIENT_FILTER_SYNTAX}", _ADMIN_FLAGS, traits=_DEBUG_SCRIPT_SAFE_TRAITS)
 @since("2.4.0", "O(N) in the number of connections", tips="nondeterministic_output")
 def client_list(session: Session, args: list[bytes], clients: Clients, accounts: Accounts) -> bytes:
     """Lists the connections that match the filters, one per line."""
@@ -157,7 +160,7 @@ def client_list(session: Session, args: list[bytes], clients: Clients, accounts:
     return session.encoder.verbatim(b"".join(format_client_info(other) + b"\n" for other in chosen))
 
 
-@command("CLIENT INFO", _ALWAYS_ALLOWED_FLAGS, traits=_HARMLESS_TRAITS)
+@command("CLIENT INFO", _ALWAYS_ALLOWED_FLAGS, traits=_DEBUG_SCRIPT_SAFE_TRAITS)
 @since("6.2.0", tips="nondeterministic_output")
 def client_info(session: Session, args: list[bytes]) -> bytes:
     """Describes this connection."""
@@ -212,7 +215,7 @@ def client_pause(session: Session, args: list[bytes], holds: RequestHolds) -> by
         mode = chosen
     elif len(args) > 4:
         raise SYNTAX_ERROR
-    now_ms = session.context.clock.steady_ms
+    now_ms = session.context.clock.unfrozen_now_ms
     holds.pause("client", mode, now_ms + parse_milliseconds_timeout(args[2], now_ms))
     return OK
 
@@ -241,7 +244,7 @@ def client_unblock(session: Session, args: list[bytes], clients: Clients) -> byt
     if other is None or other.wait is None or other.wait.reason == "paused":
         return integer(0)
     if as_error:
-        clients.unpark(other, _UNBLOCKED)
+        clients.unpark(other, _UNBLOCKED_ERROR)
     else:
         clients.unpark(other, other.wait.on_timeout())
     return integer(1)
@@ -253,14 +256,14 @@ def client_reply(session: Session, args: list[bytes]) -> bytes:
     """Turns replies to this client on or off, or skips the next one."""
     mode = args[2].upper()
     if mode == b"ON":
-        session.stop(NoReply)
+        session.stop_feature(NoReply)
         return OK
     if mode == b"OFF":
-        session.start(NoReply())
+        session.start_feature(NoReply())
     elif mode == b"SKIP":
-        no_reply = session.feature(NoReply)
-        if no_reply is None or no_reply.left:
-            session.start(NoReply(2))
+        no_reply = session.feature_state(NoReply)
+        if no_reply is None or no_reply.replies_to_skip:
+            session.start_feature(NoReply(2))
     else:
         raise SYNTAX_ERROR
     return b""
@@ -270,9 +273,9 @@ def _set_client_feature(session: Session, kind: type[ClientFeature], text: bytes
     """Turn a client feature on or off, depending on `text`."""
     match text.lower():
         case b"on":
-            session.start(kind())
+            session.start_feature(kind())
         case b"off":
-            session.stop(kind)
+            session.stop_feature(kind)
         case _:
             raise SYNTAX_ERROR
     return OK

@@ -56,10 +56,10 @@ def client_flags(session: Session) -> str:
         "M": session.kind is ClientKind.MASTER,
         "x": session.queue is not None,
         "b": session.wait is not None,
-        "c": session.close_after_reply,
-        "A": session.close_now,
+        "c": session.closes_after_reply,
+        "A": session.is_closing_now,
     }
-    feature_flags = "".join(feature.flags for feature in session.features.values())
+    feature_flags = "".join(feature.client_list_flags for feature in session.features.values())
     return (
         "".join(each for each in _CLIENT_FLAG_ORDER if flags.get(each) or each in feature_flags)
         or "N"
@@ -134,7 +134,7 @@ def _make_filter(session: Session, name: bytes, value: bytes, accounts: Accounts
     if kind in _STRING_FILTER_GETTERS:
         text_of = _STRING_FILTER_GETTERS[kind]
         return lambda other: text_of(other) == value
-    now_ms = session.context.clock.steady_ms
+    now_ms = session.context.clock.unfrozen_now_ms
     match kind:
         case b"TYPE":
             requested = _CLIENT_KINDS_BY_NAME.get(value.lower())
@@ -144,7 +144,7 @@ def _make_filter(session: Session, name: bytes, value: bytes, accounts: Accounts
         case b"USER":
             if not accounts.exists(value) and value != accounts.peer_node_user.name:
                 raise CommandError(b"ERR No such user '%b'" % value)
-            return lambda other: other.account.name == value
+            return lambda other: other.acl_user.name == value
         case b"FLAGS":
             if not _FILTERABLE_FLAGS.issuperset(value):
                 raise CommandError(b"ERR Unknown flags found in the provided filter: %b" % value)

@@ -8,7 +8,7 @@ from ..callbacks import do_nothing
 from ..cluster.cluster import Cluster
 from ..config.syntax import decode_lossless
 from ..core.call.call import parse_int_or_raise
-from ..dispatch.checks import ClusterAware
+from ..dispatch.checks import ClusterAwareClient
 from ..dispatch.clients import Clients
 from ..dispatch.parts import NodeParts
 from ..dispatch.registry import command_group, since
@@ -19,12 +19,12 @@ from ..replication.shutdown import Shutdown
 from ..resp.encoder import OK
 from ..values.numbers import parse_integer
 from .cluster_requests import CLUSTER_ADMIN_FLAGS, decode_node_id, execute_cluster_request
-from .containers import declare_container_command
+from .container_commands import declare_container_command
 
 command = command_group("cluster")
 
 _PORT_MAX: Final = 65_535
-_HOST_NAME: Final = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9_.])?")
+_HOST_NAME_PATTERN: Final = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9_.])?")
 
 declare_container_command("CLUSTER", "Manages the cluster.", "3.0.0", "5.0.0", group="cluster")
 
@@ -65,13 +65,13 @@ def cluster_meet(session: Session, args: list[bytes], cluster: Cluster, clients:
         else:
             clients.unpark(session, reply)
 
-    cluster.look_up(host, on_found)
+    cluster.resolve_hostname(host, on_found)
     return clients.park(session, wait)
 
 
 def _is_host_name(text: str) -> bool:
     """Return whether `text` is a host name rather than an IP address."""
-    return _HOST_NAME.fullmatch(text) is not None and not text.replace(".", "").isdigit()
+    return _HOST_NAME_PATTERN.fullmatch(text) is not None and not text.replace(".", "").isdigit()
 
 
 @command("CLUSTER FORGET node-id", CLUSTER_ADMIN_FLAGS)
@@ -102,7 +102,7 @@ def cluster_failover(
         # replica receives it, but only the named replica acts on it.
         if session.kind is not ClientKind.MASTER or args[2].upper() != b"FORCE":
             raise SYNTAX_ERROR
-        if args[4].decode("latin-1") != cluster.view.my_id or shutdown.is_in_progress:
+        if args[4].decode("latin-1") != cluster.routing_state.my_id or shutdown.is_in_progress:
             return OK
         return execute_cluster_request(session, ask.Failover(force=True), cluster)
     if len(args) > 3:
@@ -168,8 +168,8 @@ def mark_backup(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
 def asking(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Allows the next request to use a slot that is being imported."""
     session.asking = True
-    session.reclassify()
-    session.start(ClusterAware())
+    session.reevaluate_gating()
+    session.start_feature(ClusterAwareClient())
     return OK
 
 
@@ -184,8 +184,8 @@ def _require_cluster_or_redirect_capa(session: Session, parts: NodeParts) -> Non
 def readonly(session: Session, args: list[bytes], parts: NodeParts) -> bytes:
     """Allows this client to read from a replica."""
     _require_cluster_or_redirect_capa(session, parts)
-    session.start(ReadonlyMode())
-    session.start(ClusterAware())
+    session.start_feature(ReadonlyMode())
+    session.start_feature(ClusterAwareClient())
     return OK
 
 
@@ -194,6 +194,6 @@ def readonly(session: Session, args: list[bytes], parts: NodeParts) -> bytes:
 def readwrite(session: Session, args: list[bytes], parts: NodeParts) -> bytes:
     """Redirects this client's reads to the primary again."""
     _require_cluster_or_redirect_capa(session, parts)
-    session.stop(ReadonlyMode)
-    session.start(ClusterAware())
+    session.stop_feature(ReadonlyMode)
+    session.start_feature(ClusterAwareClient())
     return OK

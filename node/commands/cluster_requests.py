@@ -16,9 +16,9 @@ CLUSTER_ADMIN_FLAGS: Final = "admin no_async_loading stale"
 
 def execute_cluster_request(session: Session, request: Request, cluster: Cluster) -> bytes:
     """Run a request in the gossip core and return the encoded reply."""
-    answer = cluster.command(request)
+    answer = cluster.run_command(request)
     if isinstance(answer, Refused):
-        raise CommandError(b"ERR " + answer.text.encode())
+        raise CommandError(b"ERR " + answer.error_message.encode())
     if cluster.planning is not None and session.kind is not ClientKind.MASTER:
         cluster.planning.on_manual_change(request)
     value = answer.value if isinstance(answer, Done) else None

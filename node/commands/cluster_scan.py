@@ -10,7 +10,7 @@ import re
 from typing import Final
 
 from ...slots.hashing import SLOT_COUNT, hash_tag_for_slot, key_slot
-from ...slots.keyspec import one_key
+from ...slots.keyspec import single_key_spec
 from ..cluster.cluster import Cluster
 from ..dispatch.registry import Trait, command, since
 from ..dispatch.session import Session
@@ -21,7 +21,7 @@ from .scan import scan_until_slot
 
 _SLOT_BITS: Final = 14
 #: A position past the last key of any slot.
-_POSITION_MAX: Final = 1 << 48
+_POSITION_PAST_SLOT_END: Final = 1 << 48
 _FINGERPRINT_DIGITS: Final = 8
 _CURSOR_PATTERN: Final = re.compile(rb"([^{}]{1,64})-\{[^}]*\}-([0-9]{1,19})", re.DOTALL)
 
@@ -44,11 +44,11 @@ def _extract_slot_option(args: list[bytes]) -> tuple[list[bytes], int | None]:
 @command(
     "CLUSTERSCAN cursor:string [MATCH match-pattern:pattern] [COUNT count] [TYPE type] [SLOT slot]",
     "readonly",
-    (one_key(1, "NOT_KEY"),),
+    (single_key_spec(1, "NOT_KEY"),),
     group="cluster",
     categories="keyspace read",
     bare=True,
-    traits=(Trait.SHARD_CHANNELS,),
+    traits=(Trait.KEYS_ONLY_FOR_ROUTING,),
 )
 @since(
     "9.1.0",
@@ -68,7 +68,7 @@ def clusterscan(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
         reason = b"Cursor slot mismatch with SLOT argument" if matched else b"Invalid cursor"
         raise CommandError(b"ERR " + reason)
     fingerprint = session.context.run_id[:_FINGERPRINT_DIGITS]
-    position = min(int(matched[2]), _POSITION_MAX) if matched[1] == fingerprint else 0
+    position = min(int(matched[2]), _POSITION_PAST_SLOT_END) if matched[1] == fingerprint else 0
     end = slot + 1 if only_slot is not None else _end_of_served_range(cluster, slot)
     next_cursor, encoded_keys = _scan_local_node(
         session, scan_args, position << _SLOT_BITS | slot, end
@@ -97,7 +97,7 @@ def _end_of_served_range(cluster: Cluster, slot: int) -> int:
 
     A single call can scan the whole run.
     """
-    end = cluster.routing.served.find(0, slot + 1)
+    end = cluster.routing.fast_path_slots.find(0, slot + 1)
     return SLOT_COUNT if end < 0 else end
 
 

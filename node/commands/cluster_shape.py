@@ -48,7 +48,9 @@ def cluster_retire(session: Session, args: list[bytes], cluster: Cluster) -> byt
     options = [arg.upper() for arg in args[3:]]
     if options not in ([], [b"UNDO"]):
         raise SYNTAX_ERROR
-    _require_planner(cluster).retire(args[2].decode(errors="replace"), is_retired=not options)
+    _require_planner(cluster).set_node_retired(
+        args[2].decode(errors="replace"), is_retired=not options
+    )
     return OK
 
 

@@ -34,7 +34,7 @@ from .cluster_requests import (
 )
 
 #: Returns the values of a metric for some slots, in the same order.
-_Metric = Callable[[Sequence[int]], Iterable[int]]
+_SlotMetricFunction = Callable[[Sequence[int]], Iterable[int]]
 
 
 @command("CLUSTER KEYSLOT key:string", CLUSTER_TOPOLOGY_FLAGS)
@@ -51,7 +51,7 @@ def count_keys_in_slot(session: Session, args: list[bytes], cluster: Cluster) ->
     slot = parse_int_or_raise(args[2])
     if not 0 <= slot < SLOT_COUNT:
         raise CommandError(b"ERR Invalid slot")
-    return integer(session.db.keys_in_slot(slot))
+    return integer(session.db.count_keys_in_slot(slot))
 
 
 @command("CLUSTER GETKEYSINSLOT slot:integer count", CLUSTER_READ_FLAGS)
@@ -79,9 +79,9 @@ def get_keys_in_slot(session: Session, args: list[bytes], cluster: Cluster) -> b
 )
 def slot_stats(session: Session, args: list[bytes], cluster: Cluster, gate: Gate) -> bytes:
     """Returns the key count of this node's slots, and their load if it is tracked."""
-    view = cluster.view
+    view = cluster.routing_state
     owned = list(view.table.slots_of(view.primary_id or view.my_id))
-    metrics = _slot_metrics(session.context, gate.slot_use)
+    metrics = _slot_metrics(session.context, gate.slot_stats)
     mode = args[2].upper()
     if mode == b"SLOTSRANGE" and len(args) == 5:
         first, last = parse_slot(args[3]), parse_slot(args[4])
@@ -101,22 +101,24 @@ def slot_stats(session: Session, args: list[bytes], cluster: Cluster, gate: Gate
     return b"*%d\r\n" % len(chosen) + b"".join(map(row.__mod__, rows))
 
 
-def _slot_metrics(context: NodeContext, slot_usage: SlotStats | None) -> dict[str, _Metric]:
+def _slot_metrics(
+    context: NodeContext, slot_usage: SlotStats | None
+) -> dict[str, _SlotMetricFunction]:
     """Map the name of each available metric to the function that measures it."""
 
-    def summed(measures: Sequence[Callable[[int], int]]) -> _Metric:
+    def summed(measures: Sequence[Callable[[int], int]]) -> _SlotMetricFunction:
         # The zeros are for a node on which no database exists yet.
         return lambda slots: map(
             sum, zip([0] * len(slots), *(map(each, slots) for each in measures), strict=True)
         )
 
     databases = list(context.keyspace.existing_databases())
-    metrics = {"key-count": summed([each.keys_in_slot for each in databases])}
+    metrics = {"key-count": summed([each.count_keys_in_slot for each in databases])}
     if slot_usage is not None:
         totals = slot_usage.totals()
         metrics |= {
             "memory-bytes": summed([each.slot_bytes for each in databases]),
-            "cpu-usec": lambda slots: [totals.nanoseconds[slot] // 1000 for slot in slots],
+            "cpu-usec": lambda slots: [totals.command_time_ns[slot] // 1000 for slot in slots],
             "network-bytes-in": lambda slots: map(totals.input_bytes.__getitem__, slots),
             "network-bytes-out": lambda slots: map(totals.output_bytes.__getitem__, slots),
         }
@@ -124,7 +126,7 @@ def _slot_metrics(context: NodeContext, slot_usage: SlotStats | None) -> dict[st
 
 
 def _sort_slots_by_metric(
-    metrics: Mapping[str, _Metric], owned: list[int], args: list[bytes]
+    metrics: Mapping[str, _SlotMetricFunction], owned: list[int], args: list[bytes]
 ) -> list[int]:
     """Return the slots sorted and limited according to the ORDERBY arguments."""
     measure = metrics.get(decode_lossless(args[3].lower()))
@@ -212,7 +214,7 @@ def flush_slot(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     slot = parse_slot(args[2])
     if len(args) == 4 and args[3].upper() not in (b"ASYNC", b"SYNC"):
         raise SYNTAX_ERROR
-    return _delete_keys(session, cluster, [slot])
+    return _delete_keys_in_slots(session, cluster, [slot])
 
 
 @command(
@@ -239,19 +241,19 @@ def trim_slots(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
                 raise CommandError(b"ERR Slot %d specified multiple times" % slot)
             slots.add(slot)
     if not session.context.clock.is_replaying:
-        view, record = cluster.view, cluster.shard.config
-        kept = record.retained_slots if record else 0
+        view, record = cluster.routing_state, cluster.durable_shard.latest_shard_record
+        kept = record.slots_with_retained_keys if record else 0
         for slot in sorted(slots):
             is_mine = view.table.owner(slot) == (view.primary_id or view.my_id)
             if is_mine or slot in view.table.importing or kept >> slot & 1:
                 raise CommandError(b"ERR the slot %d is served by this node" % slot)
-    return _delete_keys(session, cluster, sorted(slots))
+    return _delete_keys_in_slots(session, cluster, sorted(slots))
 
 
-def _delete_keys(session: Session, cluster: Cluster, slots: list[int]) -> bytes:
+def _delete_keys_in_slots(session: Session, cluster: Cluster, slots: list[int]) -> bytes:
     effects = session.context.keyspace.effects
-    effects.dirty += cluster.trimmer.drop(slots)
-    cluster.trimmer.flush(slots)
+    effects.dirty += cluster.trimmer.delete_slot_keys(slots)
+    cluster.trimmer.propagate_pending(slots)
     # The deletions were already propagated as UNLINK. Don't propagate this command, since some
     # replicas may not support it.
     effects.propagate_instead(session.db.index)
@@ -302,7 +304,7 @@ def _apply_setslot(
     timeout_ms: int,
 ) -> bytes:
     """Apply a SETSLOT change once the replicas have acknowledged it."""
-    table, slot, node_id = cluster.view.table, request.slot, request.node_id
+    table, slot, node_id = cluster.routing_state.table, request.slot, request.node_id
     migrating, importing = dict(table.migrating), dict(table.importing)
     taken: tuple[int, ...] = ()
     match request:
@@ -310,9 +312,9 @@ def _apply_setslot(
             migrating[slot] = node_id
         case ask.SetSlotImporting():
             importing[slot] = node_id
-        case _ if node_id == cluster.view.my_id and slot in importing:
+        case _ if node_id == cluster.routing_state.my_id and slot in importing:
             taken = (slot,)
-    return cluster.marks.run_after_replicas_ack(
+    return cluster.open_slot_sender.run_after_replicas_ack(
         session,
         migrating,
         importing,

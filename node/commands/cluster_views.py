@@ -15,7 +15,7 @@ from .cluster_requests import CLUSTER_TOPOLOGY_FLAGS, decode_node_id, execute_cl
 @since("3.0.0", "O(N) in the number of nodes", tips="nondeterministic_output")
 def cluster_nodes(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Lists all nodes, in the format of nodes.conf."""
-    text = views.format_cluster_nodes(cluster.core, cluster.routing.viewer(session))
+    text = views.format_cluster_nodes(cluster.core, cluster.routing.client_view_options(session))
     return session.encoder.verbatim(text.encode())
 
 
@@ -29,7 +29,9 @@ def cluster_nodes(session: Session, args: list[bytes], cluster: Cluster) -> byte
 def cluster_slots(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Lists the slot ranges, each with its primary and its replicas."""
     rows = []
-    for ranges, members in views.slots_view(cluster.core, cluster.routing.viewer(session)):
+    for ranges, members in views.slots_view(
+        cluster.core, cluster.routing.client_view_options(session)
+    ):
         # With fragmented slots there can be thousands of rows, so encode their common parts only
         # once.
         start = array_header(2 + len(members))
@@ -42,7 +44,9 @@ def cluster_slots(session: Session, args: list[bytes], cluster: Cluster) -> byte
 @since("7.0.0", "O(N) in the number of nodes", tips="nondeterministic_output")
 def cluster_shards(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Lists the shards with their slots and nodes."""
-    return session.encoder.encode(views.shards_view(cluster.core, cluster.routing.viewer(session)))
+    return session.encoder.encode(
+        views.shards_view(cluster.core, cluster.routing.client_view_options(session))
+    )
 
 
 @command("CLUSTER LINKS", CLUSTER_TOPOLOGY_FLAGS)
@@ -78,14 +82,16 @@ def cluster_myshardid(session: Session, args: list[bytes], cluster: Cluster) -> 
     return bulk(cluster.core.state.myself.shard_id.encode())
 
 
-def _replica_lines(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
+def _cluster_replicas_reply(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     node_id = decode_node_id(args[2])
     node = cluster.core.state.maybe_member(node_id)
     if node is None:
         raise CommandError(b"ERR Unknown node %b" % args[2])
     if node.is_replica:
         raise CommandError(b"ERR The specified node is not a master")
-    lines = views.replica_lines(cluster.core, node_id, cluster.routing.viewer(session))
+    lines = views.format_cluster_replicas(
+        cluster.core, node_id, cluster.routing.client_view_options(session)
+    )
     return bulk_array([line.encode() for line in lines])
 
 
@@ -93,7 +99,7 @@ def _replica_lines(session: Session, args: list[bytes], cluster: Cluster) -> byt
 @since("5.0.0", "O(N) in the number of replicas", tips="nondeterministic_output")
 def cluster_replicas(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Lists the replicas of a primary."""
-    return _replica_lines(session, args, cluster)
+    return _cluster_replicas_reply(session, args, cluster)
 
 
 @command("CLUSTER SLAVES node-id", "admin loading stale")
@@ -105,7 +111,7 @@ def cluster_replicas(session: Session, args: list[bytes], cluster: Cluster) -> b
 )
 def cluster_slaves(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Lists the replicas of a primary: the old name of CLUSTER REPLICAS."""
-    return _replica_lines(session, args, cluster)
+    return _cluster_replicas_reply(session, args, cluster)
 
 
 @command("CLUSTER COUNT-FAILURE-REPORTS node-id", "admin loading stale")

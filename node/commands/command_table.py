@@ -17,24 +17,24 @@ from ..dispatch.session import Session
 from ..errors import SYNTAX_ERROR, CommandError
 from ..resp.encoder import RawReply, Resp2, SetReply, Status, array, bulk_array, integer
 from ..values.glob import glob_match
-from .containers import declare_container_command
+from .container_commands import declare_container_command
 
-_FLAGS = "loading stale"
-_CATEGORY = "connection"
+_SUBCOMMAND_FLAGS = "loading stale"
+_ACL_CATEGORY = "connection"
 _KEY_ACCESS_FLAGS = frozenset({"RO", "RW", "OW", "RM"})
-_CONDITIONAL_OPTIONS = frozenset({b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"})
+_VALUE_COMPARISON_OPTIONS = frozenset({b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"})
 
 
 def _available_commands(session: Session, gate: Gate) -> dict[str, CommandSpec]:
     """Return the specs of the commands available on this node, keyed by name."""
-    names = gate.names
+    names = gate.commands_by_name
     return {name.decode("latin-1"): command.spec for name, command in names.items()}
 
 
 def _find_command_spec(session: Session, name: bytes, gate: Gate) -> CommandSpec | None:
     """Look up a command such as `get` or `client|list`, ignoring case."""
     parent, _, child = name.upper().partition(b"|")
-    command = gate.names.get(parent)
+    command = gate.commands_by_name.get(parent)
     if command is not None and child:
         command = command.subcommands.get(child)
     return None if command is None else command.spec
@@ -56,26 +56,28 @@ def _format_key_flag(flag: str) -> str:
     return flag if flag in _KEY_ACCESS_FLAGS else flag.lower()
 
 
-def _search_spec_fields(kind: str, **fields: str | int) -> dict[str, object]:
+def _key_search_spec_fields(kind: str, **fields: str | int) -> dict[str, object]:
     return {"type": kind, "spec": fields}
 
 
 def _begin_search_fields(spec: keyspec.KeySpec) -> dict[str, object]:
-    match spec.begin:
+    match spec.start_offset:
         case keyspec.BeginIndex(position):
-            return _search_spec_fields("index", index=position)
+            return _key_search_spec_fields("index", index=position)
         case keyspec.BeginKeyword(keyword, start_from):
-            return _search_spec_fields("keyword", keyword=keyword, startfrom=start_from)
-    return _search_spec_fields("unknown")
+            return _key_search_spec_fields("keyword", keyword=keyword, startfrom=start_from)
+    return _key_search_spec_fields("unknown")
 
 
 def _find_keys_fields(spec: keyspec.KeySpec) -> dict[str, object]:
     match spec.find:
         case keyspec.FindRange(last_key, step, limit):
-            return _search_spec_fields("range", lastkey=last_key, keystep=step, limit=limit)
+            return _key_search_spec_fields("range", lastkey=last_key, keystep=step, limit=limit)
         case keyspec.FindKeyNumber(index, first_key, step):
-            return _search_spec_fields("keynum", keynumidx=index, firstkey=first_key, keystep=step)
-    return _search_spec_fields("unknown")
+            return _key_search_spec_fields(
+                "keynum", keynumidx=index, firstkey=first_key, keystep=step
+            )
+    return _key_search_spec_fields("unknown")
 
 
 @cache
@@ -93,17 +95,17 @@ def _encode_key_spec(encoder: Resp2, spec: keyspec.KeySpec) -> RawReply:
 def command_info_entry(encoder: Resp2, spec: CommandSpec) -> RawReply:
     """Return a command's ten-field entry in COMMAND INFO."""
     flags = spec.flag_names()
-    if keyspec.has_movable_keys(spec.keys) and "movablekeys" not in flags:
+    if keyspec.has_movable_keys(spec.key_specs) and "movablekeys" not in flags:
         flags.append("movablekeys")
     children = [command_info_entry(encoder, child) for child in spec.subcommands.values()]
     fields = (
         spec.full_name,
         spec.arity,
         _encoded_simple_string_set(encoder, *flags),
-        *keyspec.legacy_range(spec.keys),
+        *keyspec.legacy_key_range(spec.key_specs),
         _encoded_simple_string_set(encoder, *(f"@{category}" for category in spec.categories)),
         SetReply(spec.tips),
-        SetReply(_encode_key_spec(encoder, keys) for keys in spec.keys),
+        SetReply(_encode_key_spec(encoder, keys) for keys in spec.key_specs),
         # As in Redis: an array of subcommands, but an empty set if there are none.
         children or SetReply(),
     )
@@ -127,22 +129,22 @@ declare_container_command(
     "5.0.0",
     group="server",
     arity=-1,
-    flags=_FLAGS,
+    flags=_SUBCOMMAND_FLAGS,
     function=_command_info_for_all,
     complexity="O(N) in the number of commands",
-    categories=_CATEGORY,
+    categories=_ACL_CATEGORY,
     tips="nondeterministic_output_order",
 )
 
 
-@command("COMMAND COUNT", _FLAGS, categories=_CATEGORY)
+@command("COMMAND COUNT", _SUBCOMMAND_FLAGS, categories=_ACL_CATEGORY)
 @since("2.8.13")
 def command_count(session: Session, args: list[bytes], gate: Gate) -> bytes:
     """Counts the commands."""
-    return integer(len(gate.names))
+    return integer(len(gate.commands_by_name))
 
 
-@command("COMMAND INFO [command-name...]", _FLAGS, categories=_CATEGORY)
+@command("COMMAND INFO [command-name...]", _SUBCOMMAND_FLAGS, categories=_ACL_CATEGORY)
 @since("2.8.13", "O(N) in the number of commands requested", tips="nondeterministic_output_order")
 def command_info(session: Session, args: list[bytes], gate: Gate) -> bytes:
     """Returns information about some or all commands."""
@@ -197,8 +199,8 @@ def _encode_command_docs(encoder: Resp2, spec: CommandSpec) -> RawReply:
     if spec.deprecated is not None:
         fields["doc_flags"] = _simple_string_set(["deprecated"])
         fields["deprecated_since"], fields["replaced_by"] = spec.deprecated
-    if spec.args:
-        fields["arguments"] = _encode_argument_docs(encoder, spec.args)
+    if spec.args_syntax:
+        fields["arguments"] = _encode_argument_docs(encoder, spec.args_syntax)
     if spec.subcommands:
         children = spec.subcommands.values()
         fields["subcommands"] = {
@@ -207,7 +209,7 @@ def _encode_command_docs(encoder: Resp2, spec: CommandSpec) -> RawReply:
     return RawReply(encoder.encode(fields))
 
 
-@command("COMMAND DOCS [command-name...]", _FLAGS, categories=_CATEGORY)
+@command("COMMAND DOCS [command-name...]", _SUBCOMMAND_FLAGS, categories=_ACL_CATEGORY)
 @since("7.0.0", "O(N) in the number of commands requested", tips="nondeterministic_output_order")
 def command_docs(session: Session, args: list[bytes], gate: Gate) -> bytes:
     """Returns the documentation of some or all commands."""
@@ -225,8 +227,8 @@ def command_docs(session: Session, args: list[bytes], gate: Gate) -> bytes:
 
 @command(
     "COMMAND LIST [FILTERBY (MODULE module-name|ACLCAT category|PATTERN pattern)]",
-    _FLAGS,
-    categories=_CATEGORY,
+    _SUBCOMMAND_FLAGS,
+    categories=_ACL_CATEGORY,
 )
 @since("7.0.0", "O(N) in the number of commands", tips="nondeterministic_output_order")
 def command_list(session: Session, args: list[bytes], gate: Gate) -> bytes:
@@ -271,12 +273,12 @@ def _spec_and_key_positions(
         spec = spec.subcommands.get(request[1].decode("latin-1").upper())
     if spec is None:
         raise CommandError(b"ERR Invalid command specified")
-    if all(keys.has_flag("NOT_KEY") for keys in spec.keys):
+    if all(keys.has_flag("NOT_KEY") for keys in spec.key_specs):
         raise CommandError(b"ERR The command has no key arguments")
     if not spec.accepts_arg_count(len(request)):
         raise CommandError(b"ERR Invalid number of arguments specified for command")
     try:
-        found = keyspec.key_positions(spec.keys, request)
+        found = keyspec.key_positions(spec.key_specs, request)
     except keyspec.InvalidKeySpecError:
         found = []
     if not found and Flag.NO_MANDATORY_KEYS not in spec.flags:
@@ -284,7 +286,7 @@ def _spec_and_key_positions(
     return spec, found
 
 
-@command("COMMAND GETKEYS command [arg...]", _FLAGS, categories=_CATEGORY)
+@command("COMMAND GETKEYS command [arg...]", _SUBCOMMAND_FLAGS, categories=_ACL_CATEGORY)
 @since("2.8.13", "O(N) in the number of arguments")
 def command_getkeys(session: Session, args: list[bytes], gate: Gate) -> bytes:
     """Extracts the keys from a full command."""
@@ -301,9 +303,9 @@ def _effective_key_flags(
     if spec.full_name == "set":
         if b"GET" in upper[1:]:
             return ["RW", "access", "update"]
-        return ["OW" if _CONDITIONAL_OPTIONS.isdisjoint(upper[1:]) else "RW", "update"]
+        return ["OW" if _VALUE_COMPARISON_OPTIONS.isdisjoint(upper[1:]) else "RW", "update"]
     if spec.full_name == "delex":
-        return ["RM" if _CONDITIONAL_OPTIONS.isdisjoint(upper) else "RW", "delete"]
+        return ["RM" if _VALUE_COMPARISON_OPTIONS.isdisjoint(upper) else "RW", "delete"]
     if spec.full_name == "bitfield" and not {b"SET", b"INCRBY"} & set(upper):
         return ["RO", "access"]
     return [_format_key_flag(flag) for flag in keys.flags if flag.lower() != "variable_flags"] + [
@@ -311,7 +313,7 @@ def _effective_key_flags(
     ]
 
 
-@command("COMMAND GETKEYSANDFLAGS command [arg...]", _FLAGS, categories=_CATEGORY)
+@command("COMMAND GETKEYSANDFLAGS command [arg...]", _SUBCOMMAND_FLAGS, categories=_ACL_CATEGORY)
 @since("7.0.0", "O(N) in the number of arguments")
 def command_getkeysandflags(session: Session, args: list[bytes], gate: Gate) -> bytes:
     """Extracts the keys and their access flags from a full command."""

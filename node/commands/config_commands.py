@@ -11,15 +11,15 @@ from ..errors import SYNTAX_ERROR, CommandError
 from ..observe.traffic import TrafficStats
 from ..persistence.loading import LoadingState
 from ..resp.encoder import OK
-from .containers import declare_container_command
+from .container_commands import declare_container_command
 from .privileges import is_local_client
 
-_FLAGS = "admin noscript loading stale"
+_SUBCOMMAND_FLAGS = "admin noscript loading stale"
 
 declare_container_command("CONFIG", "Manages the configuration.", "2.0.0", "5.0.0", group="server")
 
 
-@command("CONFIG GET parameter:pattern...", _FLAGS)
+@command("CONFIG GET parameter:pattern...", _SUBCOMMAND_FLAGS)
 @since("2.0.0", "O(N) in the number of directives and patterns")
 def config_get(session: Session, args: list[bytes]) -> bytes:
     """Returns the directives that match the patterns, with their values."""
@@ -29,7 +29,7 @@ def config_get(session: Session, args: list[bytes]) -> bytes:
     return session.encoder.bulk_map(flat)
 
 
-@command("CONFIG SET (parameter value)...", _FLAGS)
+@command("CONFIG SET (parameter value)...", _SUBCOMMAND_FLAGS)
 @since(
     "2.0.0",
     "O(N) in the number of directives",
@@ -52,7 +52,7 @@ def config_set(session: Session, args: list[bytes], loading: LoadingState) -> by
     return OK
 
 
-@command("CONFIG REWRITE", _FLAGS)
+@command("CONFIG REWRITE", _SUBCOMMAND_FLAGS)
 @since(
     "2.8.0",
     "O(N) in the length of the file",
@@ -73,7 +73,7 @@ def rewrite_config_file(
     if file is None:
         raise CommandError(b"ERR The server is running without a config file")
     try:
-        users = accounts.lines()
+        users = accounts.user_config_lines()
         file.replace(
             context.config.rewrite(file.read(), users, shows_defaults=shows_defaults),
         )
@@ -85,7 +85,7 @@ def rewrite_config_file(
     return OK
 
 
-@command("CONFIG RESETSTAT", _FLAGS)
+@command("CONFIG RESETSTAT", _SUBCOMMAND_FLAGS)
 @since("2.0.0", tips="request_policy:all_nodes response_policy:all_succeeded")
 def config_resetstat(
     session: Session, args: list[bytes], traffic: TrafficStats, loop: Loop
@@ -93,5 +93,5 @@ def config_resetstat(
     """Resets the statistics of INFO."""
     traffic.reset()
     loop.reset_thread_io_counts()
-    loop.pipelines = loop.pipelined_requests = 0
+    loop.pipeline_count = loop.pipelined_requests = 0
     return OK

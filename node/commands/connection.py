@@ -4,7 +4,11 @@ from ..cluster.authentication import NodeAuthentication
 from ..core import in_core
 from ..core.call.call import Call, parse_int_or_raise
 from ..dispatch.acl.accounts import Accounts
-from ..dispatch.checks import SCRIPT_ERROR_MARK_HELLO_FIELD, ClusterAware, MarksScriptErrors
+from ..dispatch.checks import (
+    SCRIPT_ERROR_MARK_HELLO_FIELD,
+    ClusterAwareClient,
+    ScriptErrorMarkingFeature,
+)
 from ..dispatch.parts import NodeParts
 from ..dispatch.registry import Trait, command_group, since
 from ..dispatch.session import FORWARDER_CLIENT_NAME, Session
@@ -83,7 +87,7 @@ def select(session: Session, args: list[bytes]) -> bytes:
     if not -(1 << 31) <= index < 1 << 31:
         raise NOT_AN_INT32
     keyspace = session.context.keyspace
-    if index and keyspace.clustered and keyspace.database_count == 1:
+    if index and keyspace.is_cluster_mode and keyspace.database_count == 1:
         raise CommandError(b"ERR SELECT is not allowed in cluster mode")
     if not 0 <= index < keyspace.database_count:
         raise DB_OUT_OF_RANGE
@@ -98,7 +102,7 @@ def log_in(
     if not accounts.log_in(session, user, password, command_name):
         raise WRONG_PASSWORD
     session.stream.on_authenticated()
-    session.reclassify()
+    session.reevaluate_gating()
 
 
 @command("AUTH [username] password", _NO_AUTH_FLAGS)
@@ -110,7 +114,7 @@ def auth(session: Session, args: list[bytes], accounts: Accounts, parts: NodePar
         if node_auth is None:
             raise SYNTAX_ERROR
         return node_auth.handle_auth(session, args)
-    if len(args) == 2 and accounts.default.needs_no_password:
+    if len(args) == 2 and accounts.default_user.needs_no_password:
         raise CommandError(
             b"ERR AUTH <password> called without any password configured for the default user. "
             b"Are you sure your configuration is correct?",
@@ -143,8 +147,8 @@ def hello(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
     if name is not None:
         set_client_name(session, name)
         if name == FORWARDER_CLIENT_NAME:
-            session.start(ClusterAware())
-            session.start(MarksScriptErrors())
+            session.start_feature(ClusterAwareClient())
+            session.start_feature(ScriptErrorMarkingFeature())
     session.use_protocol(version)
     config, is_replica = session.context.config, session.context.keyspace.is_replica
     role = {} if config.is_sentinel else {"role": "replica" if is_replica else "master"}
@@ -154,10 +158,14 @@ def hello(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
             "version": config.reported_redis_version,
             "proto": version,
             "id": session.id,
-            "mode": config.mode,
+            "mode": config.server_mode,
             **role,
             "modules": module_list_entries(),
-            **({SCRIPT_ERROR_MARK_HELLO_FIELD: 1} if MarksScriptErrors in session.features else {}),
+            **(
+                {SCRIPT_ERROR_MARK_HELLO_FIELD: 1}
+                if ScriptErrorMarkingFeature in session.features
+                else {}
+            ),
         }
     )
 
@@ -194,8 +202,8 @@ def reset(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
     session.db = session.context.keyspace.database(0)
     session.use_protocol(2)
     session.name = b""
-    session.account = accounts.default
+    session.acl_user = accounts.default_user
     session.authenticated = accounts.allows_passwordless_login
     session.asking = False
-    session.reclassify()
+    session.reevaluate_gating()
     return simple_string(b"RESET")

@@ -8,7 +8,7 @@ from typing import Final
 from ..core import in_core
 from ..core.call.call import INTEGER_MINIMUM, Call, integer_to_slice, parse_int_or_raise
 from ..core.types.hashes import float_sum, is_float
-from ..dispatch.registry import EDITS_STRING, READ_UPDATE_KEY, command_group, since
+from ..dispatch.registry import EDITS_STRING_TRAITS, READ_UPDATE_KEY, command_group, since
 from ..errors import NOT_A_FLOAT, CommandError
 
 command = command_group("string")
@@ -16,7 +16,7 @@ command = command_group("string")
 _DECREMENT_OVERFLOW: Final = CommandError(b"ERR decrement would overflow")
 
 
-@command("INCR key", "write denyoom fast", READ_UPDATE_KEY, traits=EDITS_STRING)
+@command("INCR key", "write denyoom fast", READ_UPDATE_KEY, traits=EDITS_STRING_TRAITS)
 @since("1.0.0")
 @in_core
 def incr(call: Call) -> None:
@@ -24,7 +24,7 @@ def incr(call: Call) -> None:
     _increment_by(call, 1)
 
 
-@command("DECR key", "write denyoom fast", READ_UPDATE_KEY, traits=EDITS_STRING)
+@command("DECR key", "write denyoom fast", READ_UPDATE_KEY, traits=EDITS_STRING_TRAITS)
 @since("1.0.0")
 @in_core
 def decr(call: Call) -> None:
@@ -32,20 +32,30 @@ def decr(call: Call) -> None:
     _increment_by(call, -1)
 
 
-@command("INCRBY key increment:integer", "write denyoom fast", READ_UPDATE_KEY, traits=EDITS_STRING)
+@command(
+    "INCRBY key increment:integer",
+    "write denyoom fast",
+    READ_UPDATE_KEY,
+    traits=EDITS_STRING_TRAITS,
+)
 @since("1.0.0")
 @in_core
 def incrby(call: Call) -> None:
     """Increments a number by an integer."""
-    _increment_by(call, call.integer(2))
+    _increment_by(call, call.int_arg(2))
 
 
-@command("DECRBY key decrement:integer", "write denyoom fast", READ_UPDATE_KEY, traits=EDITS_STRING)
+@command(
+    "DECRBY key decrement:integer",
+    "write denyoom fast",
+    READ_UPDATE_KEY,
+    traits=EDITS_STRING_TRAITS,
+)
 @since("1.0.0")
 @in_core
 def decrby(call: Call) -> None:
     """Decrements a number by an integer."""
-    decrement = call.integer(2)
+    decrement = call.int_arg(2)
     if decrement == INTEGER_MINIMUM:
         # Its negation is not a 64-bit integer.
         raise _DECREMENT_OVERFLOW
@@ -53,21 +63,24 @@ def decrby(call: Call) -> None:
 
 
 def _increment_by(call: Call, increment: int) -> None:
-    text = call.string(1)
-    number = call.sum(0 if call.is_missing else parse_int_or_raise(text), increment)
-    call.put_integer(1, number, b"incrby")
+    text = call.key_string(1)
+    number = call.checked_add(0 if call.is_key_missing else parse_int_or_raise(text), increment)
+    call.set_integer_keep_ttl(1, number, b"incrby")
     call.reply_integer(number)
 
 
 @command(
-    "INCRBYFLOAT key increment:double", "write denyoom fast", READ_UPDATE_KEY, traits=EDITS_STRING
+    "INCRBYFLOAT key increment:double",
+    "write denyoom fast",
+    READ_UPDATE_KEY,
+    traits=EDITS_STRING_TRAITS,
 )
 @since("2.6.0")
 @in_core
 def incrbyfloat(call: Call) -> None:
     """Increments a number by a floating-point number."""
-    text = call.string(1)
-    if call.is_missing:
+    text = call.key_string(1)
+    if call.is_key_missing:
         text = integer_to_slice(0)
     if not (is_float(text) and is_float(call.arg(2))):
         raise NOT_A_FLOAT
@@ -78,4 +91,4 @@ def incrbyfloat(call: Call) -> None:
     call.propagate_arg(total)
     call.propagate_literal(b"KEEPTTL")
     call.reply_bulk(total)
-    call.put_string(1, total, b"incrbyfloat")
+    call.set_string_keep_ttl(1, total, b"incrbyfloat")

@@ -47,7 +47,7 @@ _LRU_CLOCK_MASK: Final = (1 << 24) - 1
 _SLEEP_MAX_S: Final = 86_400.0
 _POPULATE_KEY_LENGTH_MAX: Final = 127
 _POPULATE_BYTES_MAX: Final = 512 * 1024 * 1024
-_PACKED_THRESHOLD_MAX: Final = 4 * 1024**3
+_QUICKLIST_PACKED_THRESHOLD_MAX: Final = 4 * 1024**3
 _BAD_PACKED_THRESHOLD: Final = CommandError(
     b"ERR argument must be a memory value bigger than 1 and smaller than 4gb"
 )
@@ -65,10 +65,13 @@ _MEMORY_UNITS: Final = {
 
 @frozen
 class Subcommand:
-    """A DEBUG subcommand. `low` and `high` bound its argument count, including both names."""
+    """A DEBUG subcommand.
 
-    low: int
-    high: int
+    `min_args` and `max_args` bound its argument count, including both names.
+    """
+
+    min_args: int
+    max_args: int
     usage: str
     help: str
     function: SubcommandFunction
@@ -77,7 +80,9 @@ class Subcommand:
 _SUBCOMMANDS: Final[dict[bytes, Subcommand]] = {}
 
 
-def _subcommand(usage: str, min_args: int, max_args: int) -> Callable[[SubcommandFunction], Any]:
+def _register_subcommand(
+    usage: str, min_args: int, max_args: int
+) -> Callable[[SubcommandFunction], Any]:
     """Register a function under the first word of `usage`; its docstring is the help text."""
 
     def enter(function: SubcommandFunction) -> SubcommandFunction:
@@ -99,7 +104,7 @@ def debug(session: Session, args: list[bytes], parts: NodeParts) -> bytes:
     """Inspects and changes internals, for tests."""
     require_command_enabled(session, "DEBUG", session.context.config.enable_debug_command)
     subcommand = _SUBCOMMANDS.get(args[1].upper())
-    if subcommand is None or not subcommand.low <= len(args) <= subcommand.high:
+    if subcommand is None or not subcommand.min_args <= len(args) <= subcommand.max_args:
         raise subcommand_syntax_error("DEBUG", args[1])
     return parts.bind(subcommand.function, 2)(session, args)
 
@@ -107,7 +112,7 @@ def debug(session: Session, args: list[bytes], parts: NodeParts) -> bytes:
 _UNLIMITED_ARGS: Final = 1 << 31
 
 
-def _parse_on_off(arg: bytes) -> bool:
+def _is_nonzero_integer(arg: bytes) -> bool:
     """Return whether `arg` is a nonzero integer. Like C's atoi(), treat garbage as 0."""
     return bool(parse_integer(arg))
 
@@ -115,13 +120,13 @@ def _parse_on_off(arg: bytes) -> bool:
 # --- the data ------------------------------------------------------------------------------------
 
 
-@_subcommand("DIGEST", 2, 2)
+@_register_subcommand("DIGEST", 2, 2)
 def _debug_digest(session: Session, args: list[bytes]) -> bytes:
     """Returns a digest of the dataset, which matches the digest of Redis for equal data."""
     return simple_string(data_digest(session.context.keyspace).hex().encode())
 
 
-@_subcommand("DIGEST-VALUE [key ...]", 2, _UNLIMITED_ARGS)
+@_register_subcommand("DIGEST-VALUE [key ...]", 2, _UNLIMITED_ARGS)
 def _digest_value(session: Session, args: list[bytes]) -> bytes:
     """Returns the digests of the values of the given keys."""
     return array([simple_string(key_digest(session.db, key).hex().encode()) for key in args[2:]])
@@ -130,13 +135,13 @@ def _digest_value(session: Session, args: list[bytes]) -> bytes:
 def _value_even_if_expired(session: Session, key: bytes) -> Any:
     """Return the value of a key, even if it has expired."""
     db = session.db
-    value = db.stored(key)
+    value = db.get_even_if_expired(key)
     if value is None:
         raise NO_SUCH_KEY
     return value
 
 
-@_subcommand("OBJECT key", 3, 3)
+@_register_subcommand("OBJECT key", 3, 3)
 def _debug_object(session: Session, args: list[bytes]) -> bytes:
     """Shows how a key's value is stored. The serialized length is always reported as 0."""
     db = session.db
@@ -150,7 +155,7 @@ def _debug_object(session: Session, args: list[bytes]) -> bytes:
     )
 
 
-@_subcommand("POPULATE count [prefix] [size]", 3, 5)
+@_register_subcommand("POPULATE count [prefix] [size]", 3, 5)
 def _debug_populate(session: Session, args: list[bytes]) -> bytes:
     """Creates count strings named prefix:0, prefix:1, ... (default: key), unless they exist."""
     count = _parse_non_negative(args[2])
@@ -175,7 +180,7 @@ def _parse_non_negative(arg: bytes) -> int:
     return number
 
 
-@_subcommand("HTSTATS database", 3, 3)
+@_register_subcommand("HTSTATS database", 3, 3)
 def _debug_htstats(session: Session, args: list[bytes]) -> bytes:
     """Shows how the keys of a database are distributed over its slots."""
     number = parse_int_or_raise(args[2])
@@ -183,7 +188,7 @@ def _debug_htstats(session: Session, args: list[bytes]) -> bytes:
     if not 0 <= number < keyspace.database_count:
         raise CommandError(b"ERR Out of range database")
     database = keyspace.database(number)
-    sizes = list(map(database.keys_in_slot, database.non_empty_slots()))
+    sizes = list(map(database.count_keys_in_slot, database.non_empty_slots()))
     text = (
         f"[Dictionary HT]\n tables: {SLOT_COUNT}\n number of elements: {sum(sizes)}\n"
         f" tables in use: {len(sizes)}\n largest table: {max(sizes, default=0)}\n"
@@ -192,7 +197,7 @@ def _debug_htstats(session: Session, args: list[bytes]) -> bytes:
     return session.encoder.verbatim(text.encode())
 
 
-@_subcommand("HTSTATS-KEY key", 3, 3)
+@_register_subcommand("HTSTATS-KEY key", 3, 3)
 def _debug_htstats_key(session: Session, args: list[bytes]) -> bytes:
     """Returns the number of elements in the table of a key."""
     if not session.db.exists(args[2]):
@@ -206,7 +211,7 @@ def _debug_htstats_key(session: Session, args: list[bytes]) -> bytes:
     return session.encoder.verbatim(b"[Value HT]\n number of elements: %d\n" % len(value))
 
 
-@_subcommand("SDSLEN key", 3, 3)
+@_register_subcommand("SDSLEN key", 3, 3)
 def _debug_sdslen(session: Session, args: list[bytes]) -> bytes:
     """Returns the lengths of a key and its string."""
     key = args[2]
@@ -219,7 +224,7 @@ def _debug_sdslen(session: Session, args: list[bytes]) -> bytes:
     )
 
 
-@_subcommand("LISTPACK key", 3, 3)
+@_register_subcommand("LISTPACK key", 3, 3)
 def _debug_listpack(session: Session, args: list[bytes]) -> bytes:
     """Accepted for values in a compact encoding; shows nothing."""
     value = _value_even_if_expired(session, args[2])
@@ -228,7 +233,7 @@ def _debug_listpack(session: Session, args: list[bytes]) -> bytes:
     return simple_string(b"Compact values have no listpack here.")
 
 
-@_subcommand("QUICKLIST key [0|1]", 3, 4)
+@_register_subcommand("QUICKLIST key [0|1]", 3, 4)
 def _debug_quicklist(session: Session, args: list[bytes]) -> bytes:
     """Accepted for long lists; shows nothing."""
     value = _value_even_if_expired(session, args[2])
@@ -237,7 +242,7 @@ def _debug_quicklist(session: Session, args: list[bytes]) -> bytes:
     return simple_string(b"Long lists have no quicklist here.")
 
 
-@_subcommand("STRINGMATCH-LEN pattern text", 4, 4)
+@_register_subcommand("STRINGMATCH-LEN pattern text", 4, 4)
 def _debug_stringmatch_len(session: Session, args: list[bytes]) -> bytes:
     """Returns 1 if a string matches a pattern, otherwise 0."""
     return integer(int(glob_match(args[2], args[3])))
@@ -246,7 +251,7 @@ def _debug_stringmatch_len(session: Session, args: list[bytes]) -> bytes:
 # --- the server ----------------------------------------------------------------------------------
 
 
-@_subcommand("SLEEP seconds", 3, 3)
+@_register_subcommand("SLEEP seconds", 3, 3)
 def _debug_sleep(session: Session, args: list[bytes], process: Process) -> bytes:
     """Blocks the whole server for the given number of seconds, which may be fractional."""
     seconds = parse_float_loosely(args[2]) or 0.0
@@ -255,47 +260,47 @@ def _debug_sleep(session: Session, args: list[bytes], process: Process) -> bytes
     return OK
 
 
-@_subcommand("SEGFAULT", 2, 2)
+@_register_subcommand("SEGFAULT", 2, 2)
 def _debug_segfault(session: Session, args: list[bytes], process: Process) -> bytes:
     """Crashes the server, to test failovers."""
     process.crash()
     return OK
 
 
-@_subcommand("SET-ACTIVE-EXPIRE 0|1", 3, 3)
+@_register_subcommand("SET-ACTIVE-EXPIRE 0|1", 3, 3)
 def _set_active_expire(session: Session, args: list[bytes], switches: DebugSwitches) -> bytes:
     """Sets whether expired keys are deleted before they are accessed."""
-    switches.active_expiry = _parse_on_off(args[2])
+    switches.active_expiry = _is_nonzero_integer(args[2])
     return OK
 
 
-@_subcommand("PAUSE-CRON 0|1", 3, 3)
+@_register_subcommand("PAUSE-CRON 0|1", 3, 3)
 def _pause_cron(session: Session, args: list[bytes], switches: DebugSwitches) -> bytes:
     """Stops periodic tasks; blocked clients still time out."""
-    switches.cron_is_paused = _parse_on_off(args[2])
+    switches.cron_is_paused = _is_nonzero_integer(args[2])
     return OK
 
 
-@_subcommand("ERROR text", 3, 3)
+@_register_subcommand("ERROR text", 3, 3)
 def _debug_error(session: Session, args: list[bytes]) -> bytes:
     """Returns an error with this text."""
     raise CommandError(args[2])
 
 
-@_subcommand("LOG text", 3, 3)
+@_register_subcommand("LOG text", 3, 3)
 def _debug_log(session: Session, args: list[bytes]) -> bytes:
     """Writes a message to the log."""
     session.context.log.warning(f"DEBUG LOG: {args[2].decode('latin-1')}")
     return OK
 
 
-@_subcommand("PROTOCOL kind", 3, 3)
+@_register_subcommand("PROTOCOL kind", 3, 3)
 def _debug_protocol(session: Session, args: list[bytes]) -> bytes:
     """Returns an example of a reply type, such as map or verbatim."""
     return protocol_sample(session.encoder, args[2])
 
 
-@_subcommand("CHANGE-REPL-ID", 2, 2)
+@_register_subcommand("CHANGE-REPL-ID", 2, 2)
 def _change_replication_id(session: Session, args: list[bytes], replication: Replication) -> bytes:
     """Changes the replication ID."""
     replication.change_replid()
@@ -303,7 +308,7 @@ def _change_replication_id(session: Session, args: list[bytes], replication: Rep
     return OK
 
 
-@_subcommand("REPLICATE word ...", 3, _UNLIMITED_ARGS)
+@_register_subcommand("REPLICATE word ...", 3, _UNLIMITED_ARGS)
 def _debug_replicate(session: Session, args: list[bytes]) -> bytes:
     """Sends a command to replicas and the append-only file without running it."""
     db = session.db
@@ -311,7 +316,7 @@ def _debug_replicate(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_subcommand("REPLYBUFFER PEAK-RESET-TIME NEVER|RESET|milliseconds | RESIZING 0|1", 4, 4)
+@_register_subcommand("REPLYBUFFER PEAK-RESET-TIME NEVER|RESET|milliseconds | RESIZING 0|1", 4, 4)
 def _debug_replybuffer(session: Session, args: list[bytes]) -> bytes:
     """Accepted without effect: reply buffers have no fixed size."""
     option, value = args[2].upper(), args[3].upper()
@@ -324,39 +329,41 @@ def _debug_replybuffer(session: Session, args: list[bytes]) -> bytes:
     raise subcommand_syntax_error("DEBUG", args[1])
 
 
-@_subcommand("QUICKLIST-PACKED-THRESHOLD size", 3, 3)
+@_register_subcommand("QUICKLIST-PACKED-THRESHOLD size", 3, 3)
 def _debug_packed_threshold(session: Session, args: list[bytes]) -> bytes:
     """Accepted without effect: lists have no packed nodes."""
     digits = args[2].rstrip(b"bkmgBKMG")
     number = parse_integer(digits)
     unit = _MEMORY_UNITS.get(args[2][len(digits) :].lower())
-    if number is None or unit is None or not 0 <= number * unit <= _PACKED_THRESHOLD_MAX:
+    if number is None or unit is None or not 0 <= number * unit <= _QUICKLIST_PACKED_THRESHOLD_MAX:
         raise _BAD_PACKED_THRESHOLD
     return OK
 
 
-@_subcommand("AOF-FLUSH-SLEEP microseconds", 3, 3)
+@_register_subcommand("AOF-FLUSH-SLEEP microseconds", 3, 3)
 def _debug_aof_flush_sleep(session: Session, args: list[bytes], switches: DebugSwitches) -> bytes:
     """Delays each write to the append-only file, to simulate slow disks."""
     switches.aof_write_delay_us = parse_integer(args[2]) or 0
     return OK
 
 
-@_subcommand("SET-SKIP-CHECKSUM-VALIDATION 0|1", 3, 3)
-def _skip_checksums(session: Session, args: list[bytes], switches: DebugSwitches) -> bytes:
+@_register_subcommand("SET-SKIP-CHECKSUM-VALIDATION 0|1", 3, 3)
+def _debug_skip_checksum_validation(
+    session: Session, args: list[bytes], switches: DebugSwitches
+) -> bytes:
     """Sets whether checksums of serialized data are ignored."""
-    switches.skip_checksums = _parse_on_off(args[2])
+    switches.skip_checksums = _is_nonzero_integer(args[2])
     return OK
 
 
-@_subcommand("SET-DISABLE-DENY-SCRIPTS 0|1", 3, 3)
+@_register_subcommand("SET-DISABLE-DENY-SCRIPTS 0|1", 3, 3)
 def _disable_deny_scripts(session: Session, args: list[bytes], switches: DebugSwitches) -> bytes:
     """Sets whether scripts may run commands that are not allowed in scripts."""
-    switches.allow_noscript_commands = _parse_on_off(args[2])
+    switches.allow_noscript_commands = _is_nonzero_integer(args[2])
     return OK
 
 
-@_subcommand("CONFIG-REWRITE-FORCE-ALL", 2, 2)
+@_register_subcommand("CONFIG-REWRITE-FORCE-ALL", 2, 2)
 def _debug_config_rewrite_all(
     session: Session, args: list[bytes], accounts: Accounts, process: Process
 ) -> bytes:
@@ -364,7 +371,7 @@ def _debug_config_rewrite_all(
     return rewrite_config_file(session.context, accounts, process, shows_defaults=True)
 
 
-@_subcommand("STRUCTSIZE", 2, 2)
+@_register_subcommand("STRUCTSIZE", 2, 2)
 def _debug_structsize(session: Session, args: list[bytes]) -> bytes:
     """Returns the sizes of basic structures; strings have no header here."""
     return bulk(b"bits:64 robj:0 dictentry:48 sdshdr8:33 ")
@@ -407,7 +414,7 @@ _SUBCOMMANDS[b"LOADAOF"] = Subcommand(
 )
 
 
-@_subcommand("HELP", 2, 2)
+@_register_subcommand("HELP", 2, 2)
 def _help_reply(session: Session, args: list[bytes]) -> bytes:
     """Prints this help."""
     lines = ["DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]

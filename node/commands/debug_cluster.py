@@ -14,7 +14,7 @@ from ..values.numbers import parse_integer
 from .cluster_requests import decode_node_id, execute_cluster_request
 
 _ALL_PACKET_TYPES: Final = -2
-_DIRECTIONS: Final = (b"TO", b"FROM", b"ALL")
+_LINK_DIRECTIONS: Final = (b"TO", b"FROM", b"ALL")
 
 
 def debug_drop_packet_filter(session: Session, args: list[bytes], parts: NodeParts) -> bytes:
@@ -48,7 +48,9 @@ def debug_clusterlink_kill(session: Session, args: list[bytes], parts: NodeParts
     if node_id not in cluster.core.state.nodes:
         raise CommandError(b"ERR Unknown node %b" % args[4])
     direction = args[3].upper()
-    if args[2].upper() != b"KILL" or direction not in _DIRECTIONS:
+    if args[2].upper() != b"KILL" or direction not in _LINK_DIRECTIONS:
         raise CommandError(b"ERR Unknown direction %b" % args[3])
-    request = KillLinks(node_id, to_node=direction != b"FROM", from_node=direction != b"TO")
+    request = KillLinks(
+        node_id, kills_outbound=direction != b"FROM", kills_inbound=direction != b"TO"
+    )
     return execute_cluster_request(session, request, cluster)

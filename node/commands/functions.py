@@ -1,19 +1,19 @@
 """FUNCTION and its subcommands, FCALL and FCALL_RO."""
 
-from ...slots.keyspec import keynum
-from ..core import count_keys
+from ...slots.keyspec import keynum_spec
+from ..core import parse_numkeys
 from ..dispatch.gate import Gate
-from ..dispatch.registry import RUNS_SCRIPT, command_group, since
+from ..dispatch.registry import RUNS_SCRIPT_TRAITS, command_group, since
 from ..dispatch.session import Session
 from ..errors import CommandError, as_c_string, subcommand_syntax_error
 from ..features.eviction import Eviction
 from ..resp.encoder import OK, SetReply, Status, bulk
-from ..scripting.functions import ENGINE, LOAD_LIMIT_MS, Function, Functions, Library
+from ..scripting.functions import ENGINE, LOAD_TIMEOUT_MS, Function, Functions, Library
 from ..scripting.rules import FLAG_NAMES, check_script_can_start
-from ..scripting.scripts import ScriptCache, with_declared_flags
+from ..scripting.scripts import ScriptCache, command_with_declared_flags
 from ..values.glob import glob_match
 from ..values.numbers import parse_integer
-from .containers import declare_container_command
+from .container_commands import declare_container_command
 
 command = command_group("scripting")
 
@@ -37,10 +37,10 @@ def _run_fcall(
         raise CommandError(b"ERR Function not found")
     if parse_integer(args[2]) is None:
         raise CommandError(b"ERR Bad number of keys provided")
-    keys_count = count_keys(args)
+    keys_count = parse_numkeys(args)
     check_script_can_start(
         session,
-        function.declaration,
+        function.declared_flags,
         read_only=read_only,
         replication_rules=gate.replication_rules,
         memory=memory,
@@ -51,16 +51,16 @@ def _run_fcall(
         function.name,
         args,
         keys_count,
-        function.read_only_rules if read_only else function.rules,
+        function.read_only_permissions if read_only else function.permissions,
     )
 
 
 @command(
     f"FCALL {_FCALL_SYNTAX}",
     _FCALL_FLAGS + " may_replicate",
-    (keynum(2, "RW", "ACCESS", "UPDATE"),),
-    variant=with_declared_flags,
-    traits=RUNS_SCRIPT,
+    (keynum_spec(2, "RW", "ACCESS", "UPDATE"),),
+    variant=command_with_declared_flags,
+    traits=RUNS_SCRIPT_TRAITS,
 )
 @since("7.0.0", _FCALL_COMPLEXITY)
 def fcall(
@@ -73,9 +73,9 @@ def fcall(
 @command(
     f"FCALL_RO {_FCALL_SYNTAX}",
     _FCALL_FLAGS + " readonly",
-    (keynum(2, "RO", "ACCESS"),),
-    variant=with_declared_flags,
-    traits=RUNS_SCRIPT,
+    (keynum_spec(2, "RO", "ACCESS"),),
+    variant=command_with_declared_flags,
+    traits=RUNS_SCRIPT_TRAITS,
 )
 @since("7.0.0", _FCALL_COMPLEXITY)
 def fcall_ro(
@@ -99,7 +99,7 @@ def function_load(session: Session, args: list[bytes], functions: Functions) -> 
             raise CommandError(b"ERR Unknown option given: " + as_c_string(arg).rstrip(b"\r\n"))
     # Don't apply the time limit during replay: a library that loaded on another node must also load
     # here.
-    limit_ms = None if session.context.clock.is_replaying else LOAD_LIMIT_MS
+    limit_ms = None if session.context.clock.is_replaying else LOAD_TIMEOUT_MS
     name = functions.load(args[-1], replace=len(args) > 3, limit_ms=limit_ms)
     session.context.keyspace.effects.dirty += 1
     return bulk(name)
@@ -152,7 +152,7 @@ def function_restore(session: Session, args: list[bytes], functions: Functions) 
     if policy == b"FLUSH":
         functions.replace_with(restored)
     else:
-        functions.join(restored, replace=policy == b"REPLACE")
+        functions.merge_libraries(restored, replace=policy == b"REPLACE")
     session.context.keyspace.effects.dirty += 1
     return OK
 
@@ -193,7 +193,7 @@ def _describe_library(library: Library, with_code: bool) -> dict[str, object]:
 
 
 def _describe_function(function: Function) -> dict[str, object]:
-    declared = function.declaration.flags or frozenset()
+    declared = function.declared_flags.flags or frozenset()
     return {
         "name": function.name,
         "description": function.description,
@@ -208,14 +208,14 @@ def function_stats(
     session: Session, args: list[bytes], scripts: ScriptCache, functions: Functions
 ) -> bytes:
     """Returns the running function, and the numbers of libraries and functions."""
-    running = scripts.running
+    running = scripts.running_script
     running_script: object = None
     if running.session is not None:
         if not running.is_function:
             raise running.busy_error
         running_script = {
             "name": running.name,
-            "command": running.args,
+            "command": running.request_args,
             "duration_ms": running.elapsed_ms,
         }
     counts = {"libraries_count": len(functions.libraries), "functions_count": len(functions)}
@@ -226,5 +226,5 @@ def function_stats(
 @since("7.0.0", tips="request_policy:all_shards response_policy:one_succeeded")
 def function_kill(session: Session, args: list[bytes], scripts: ScriptCache) -> bytes:
     """Kills the running function, unless it has written data."""
-    scripts.running.kill(is_function=True)
+    scripts.running_script.kill(is_function=True)
     return OK

@@ -8,11 +8,17 @@ positional arguments, GEOSEARCH named ones.
 from collections.abc import Sequence
 from typing import Final
 
-from ...slots.keyspec import FindRange, KeySpec, keyword_keys, one_key, with_custom_finder
+from ...slots.keyspec import (
+    FindRange,
+    KeySpec,
+    keyword_key_spec,
+    single_key_spec,
+    with_custom_finder,
+)
 from ..core import in_core
 from ..core.call.call import Call
 from ..core.types.geo import meters_between, reply_distance, reply_geohash, reply_position
-from ..core.types.geohash import position_score
+from ..core.types.geohash import parse_position_to_score
 from ..core.types.zsets import zset_at
 from ..dispatch.registry import READ_KEY, UPDATE_KEY, command_group, since
 from ..errors import SYNTAX_ERROR
@@ -55,17 +61,17 @@ def geoadd(call: Call) -> None:
     if not count or (call.count - first) % 3 or (only_new and only_existing):
         raise SYNTAX_ERROR
     for index in range(first, call.count, 3):
-        position_score(call.arg(index), call.arg(index + 1))
+        parse_position_to_score(call.arg(index), call.arg(index + 1))
     zset = zset_at(call, 1)
-    if not (call.is_missing and only_existing):
-        zset.expect(count)
+    if not (call.is_key_missing and only_existing):
+        zset.prepare_encoding(count)
     added = 0
     changed = 0
     for index in range(first, call.count, 3):
         member = call.arg(index + 2)
         if (only_new or only_existing) and zset.find(member) != only_existing:
             continue
-        outcome = zset.put(member, position_score(call.arg(index), call.arg(index + 1)))
+        outcome = zset.put(member, parse_position_to_score(call.arg(index), call.arg(index + 1)))
         added += outcome == 2
         changed += outcome > 0
     call.reply_integer(changed if counts_changes else added)
@@ -74,9 +80,9 @@ def geoadd(call: Call) -> None:
         for index in range(1, first):
             call.propagate_arg(call.arg(index))
         for index in range(first, call.count, 3):
-            call.propagate_number(position_score(call.arg(index), call.arg(index + 1)))
+            call.propagate_number(parse_position_to_score(call.arg(index), call.arg(index + 1)))
             call.propagate_arg(call.arg(index + 2))
-        call.changed(zset, b"zadd", changed)
+        call.record_change(zset, b"zadd", changed)
 
 
 @command("GEODIST key member1 member2 [unit:oneof(M|KM|FT|MI)]", "readonly", READ_KEY)
@@ -91,11 +97,11 @@ def geodist(call: Call) -> None:
     if not zset.find(call.arg(2)):
         call.reply_null()
         return
-    score = zset.score
+    score = zset.found_score
     if not zset.find(call.arg(3)):
         call.reply_null()
         return
-    reply_distance(call, meters_between(score, zset.score) / unit)
+    reply_distance(call, meters_between(score, zset.found_score) / unit)
 
 
 @command("GEOHASH key [member...]", "readonly", READ_KEY)
@@ -107,7 +113,7 @@ def geohash(call: Call) -> None:
     call.reply_array(call.count - 2)
     for index in range(2, call.count):
         if zset.find(call.arg(index)):
-            reply_geohash(call, zset.score)
+            reply_geohash(call, zset.found_score)
         else:
             call.reply_null()
 
@@ -121,7 +127,7 @@ def geopos(call: Call) -> None:
     call.reply_array(call.count - 2)
     for index in range(2, call.count):
         if zset.find(call.arg(index)):
-            reply_position(call, zset.score)
+            reply_position(call, zset.found_score)
         else:
             call.reply_null_array()
 
@@ -129,7 +135,7 @@ def geopos(call: Call) -> None:
 # --- searching -----------------------------------------------------------------------------------
 
 
-def _destination_position(args: Sequence[bytes], first_option: int) -> int | None:
+def _store_key_index(args: Sequence[bytes], first_option: int) -> int | None:
     """Return the position of GEORADIUS's destination key, or None.
 
     The last STORE or STOREDIST option wins. ACL checks and routing rely on this function, so it
@@ -149,12 +155,12 @@ def _store_key_spec(option: str, first_option: int) -> KeySpec:
     """Return a key spec for the destination of `option`, which is STORE or STOREDIST."""
 
     def find(args: Sequence[bytes]) -> Sequence[int]:
-        position = _destination_position(args, first_option)
+        position = _store_key_index(args, first_option)
         if position is None or args[position - 1].upper() != option.encode():
             return ()
         return (position,)
 
-    spec = keyword_keys(option, first_option, FindRange(0, 1, 0), "OW", "UPDATE")
+    spec = keyword_key_spec(option, first_option, FindRange(0, 1, 0), "OW", "UPDATE")
     return with_custom_finder(spec, find)
 
 
@@ -162,14 +168,19 @@ _UNIT_SYNTAX: Final = "unit:oneof(M|KM|FT|MI)"
 _WITH_OPTIONS_SYNTAX: Final = "[WITHCOORD] [WITHDIST] [WITHHASH]"
 _COUNT_SYNTAX: Final = "[count-block:block(COUNT count [ANY])]"
 _ORDER_SYNTAX: Final = "[order:oneof(ASC|DESC)]"
-_RADIUS_OPTIONS: Final = f"{_WITH_OPTIONS_SYNTAX} {_COUNT_SYNTAX} {_ORDER_SYNTAX}"
+_GEORADIUS_OPTIONS_SYNTAX: Final = f"{_WITH_OPTIONS_SYNTAX} {_COUNT_SYNTAX} {_ORDER_SYNTAX}"
 _STORE_SYNTAX: Final = "[store:oneof(STORE key|STOREDIST key)]"
 
 
 @command(
-    f"GEORADIUS key longitude latitude radius {_UNIT_SYNTAX} {_RADIUS_OPTIONS} {_STORE_SYNTAX}",
+    f"GEORADIUS key longitude latitude radius {_UNIT_SYNTAX} {_GEORADIUS_OPTIONS_SYNTAX} "
+    f"{_STORE_SYNTAX}",
     "write denyoom",
-    (one_key(1, "RO", "ACCESS"), _store_key_spec("STORE", 6), _store_key_spec("STOREDIST", 6)),
+    (
+        single_key_spec(1, "RO", "ACCESS"),
+        _store_key_spec("STORE", 6),
+        _store_key_spec("STOREDIST", 6),
+    ),
 )
 @since(
     "3.2.0",
@@ -183,7 +194,7 @@ def georadius(call: Call) -> None:
 
 
 @command(
-    f"GEORADIUS_RO key longitude latitude radius {_UNIT_SYNTAX} {_RADIUS_OPTIONS}",
+    f"GEORADIUS_RO key longitude latitude radius {_UNIT_SYNTAX} {_GEORADIUS_OPTIONS_SYNTAX}",
     "readonly",
     READ_KEY,
 )
@@ -197,9 +208,14 @@ def georadius_ro(call: Call) -> None:
 
 
 @command(
-    f"GEORADIUSBYMEMBER key member radius {_UNIT_SYNTAX} {_RADIUS_OPTIONS} {_STORE_SYNTAX}",
+    f"GEORADIUSBYMEMBER key member radius {_UNIT_SYNTAX} {_GEORADIUS_OPTIONS_SYNTAX} "
+    f"{_STORE_SYNTAX}",
     "write denyoom",
-    (one_key(1, "RO", "ACCESS"), _store_key_spec("STORE", 5), _store_key_spec("STOREDIST", 5)),
+    (
+        single_key_spec(1, "RO", "ACCESS"),
+        _store_key_spec("STORE", 5),
+        _store_key_spec("STOREDIST", 5),
+    ),
 )
 @since(
     "3.2.0",
@@ -216,7 +232,9 @@ def georadiusbymember(call: Call) -> None:
 
 
 @command(
-    f"GEORADIUSBYMEMBER_RO key member radius {_UNIT_SYNTAX} {_RADIUS_OPTIONS}", "readonly", READ_KEY
+    f"GEORADIUSBYMEMBER_RO key member radius {_UNIT_SYNTAX} {_GEORADIUS_OPTIONS_SYNTAX}",
+    "readonly",
+    READ_KEY,
 )
 @since(
     "3.2.10",
@@ -229,10 +247,10 @@ def georadiusbymember_ro(call: Call) -> None:
     run_georadius(call, True, False)
 
 
-_FROM_SYNTAX: Final = (
+_SEARCH_CENTER_SYNTAX: Final = (
     "from:oneof(FROMMEMBER member|fromlonlat:block(FROMLONLAT longitude latitude))"
 )
-_SHAPE_SYNTAX: Final = (
+_SEARCH_AREA_SYNTAX: Final = (
     f"by:oneof(circle:block(BYRADIUS radius {_UNIT_SYNTAX})|box:block(BYBOX width height "
     f"{_UNIT_SYNTAX})|polygon:block(BYPOLYGON num-vertices:integer vertices:block(longitude "
     "latitude)...))"
@@ -240,7 +258,7 @@ _SHAPE_SYNTAX: Final = (
 
 
 @command(
-    f"GEOSEARCH key {_FROM_SYNTAX} {_SHAPE_SYNTAX} {_ORDER_SYNTAX} {_COUNT_SYNTAX} "
+    f"GEOSEARCH key {_SEARCH_CENTER_SYNTAX} {_SEARCH_AREA_SYNTAX} {_ORDER_SYNTAX} {_COUNT_SYNTAX} "
     f"{_WITH_OPTIONS_SYNTAX}",
     "readonly",
     READ_KEY,
@@ -254,10 +272,10 @@ def geosearch(call: Call) -> None:
 
 
 @command(
-    f"GEOSEARCHSTORE destination:key source:key {_FROM_SYNTAX} {_SHAPE_SYNTAX} {_ORDER_SYNTAX} "
-    f"{_COUNT_SYNTAX} [STOREDIST]",
+    f"GEOSEARCHSTORE destination:key source:key {_SEARCH_CENTER_SYNTAX} {_SEARCH_AREA_SYNTAX} "
+    f"{_ORDER_SYNTAX} {_COUNT_SYNTAX} [STOREDIST]",
     "write denyoom",
-    (one_key(1, "OW", "UPDATE"), one_key(2, "RO", "ACCESS")),
+    (single_key_spec(1, "OW", "UPDATE"), single_key_spec(2, "RO", "ACCESS")),
     arity=-8,
 )
 @since("6.2.0", _SEARCH_COMPLEXITY)

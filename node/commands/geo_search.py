@@ -9,7 +9,7 @@ from ..core.types.zsets import new_zset, zset_at
 from ..errors import COUNT_OPTION_NOT_POSITIVE, SYNTAX_ERROR, CommandError
 
 _BAD_UNIT: Final = CommandError(b"ERR unsupported unit provided. please use M, KM, FT, MI")
-_NO_MEMBER: Final = CommandError(b"ERR could not decode requested zset member")
+_CENTER_MEMBER_MISSING_ERROR: Final = CommandError(b"ERR could not decode requested zset member")
 _BAD_RADIUS: Final = CommandError(b"ERR need numeric radius")
 _NEGATIVE_RADIUS: Final = CommandError(b"ERR radius cannot be negative")
 _BAD_WIDTH: Final = CommandError(b"ERR need numeric width")
@@ -18,10 +18,10 @@ _NEGATIVE_BOX_SIZE: Final = CommandError(b"ERR height or width cannot be negativ
 _BAD_VERTICES: Final = CommandError(b"ERR invalid number of vertices")
 _TOO_FEW_VERTICES: Final = CommandError(b"ERR GEOSEARCH BYPOLYGON must have at least 3 vertices")
 _ANY_WITHOUT_COUNT: Final = CommandError(b"ERR the ANY argument requires COUNT argument")
-_GEOSEARCHSTORE_WITH_CONFLICT: Final = CommandError(
+_GEOSEARCHSTORE_WITH_OPTION_ERROR: Final = CommandError(
     b"ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
 )
-_GEORADIUS_STORE_WITH_CONFLICT: Final = CommandError(
+_GEORADIUS_STORE_WITH_OPTION_ERROR: Final = CommandError(
     b"ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
 )
 
@@ -30,8 +30,8 @@ _INT32_MIN: Final = -(1 << 31)
 _INT32_MAX: Final = (1 << 31) - 1
 
 #: How the center of the search is specified.
-_FROM_MEMBER: Final = 1
-_FROM_LONLAT: Final = 2
+_CENTER_FROM_MEMBER: Final = 1
+_CENTER_FROM_LONLAT: Final = 2
 
 
 def parse_distance_unit(call: Call, index: int) -> float:
@@ -55,22 +55,22 @@ def _parse_center(call: Call, search: GeoSearch, zset: ZSetValue, index: int, ki
 
     An unknown member is only an error if the set exists.
     """
-    search.origin = kind
-    if kind == _FROM_LONLAT:
+    search.center_kind = kind
+    if kind == _CENTER_FROM_LONLAT:
         search.set_center(call.arg(index), call.arg(index + 1))
     elif zset.find(call.arg(index)):
-        search.set_center_from_score(zset.score)
+        search.set_center_from_score(zset.found_score)
     elif zset.size:
-        raise _NO_MEMBER
+        raise _CENTER_MEMBER_MISSING_ERROR
 
 
 def _parse_radius(call: Call, search: GeoSearch, index: int) -> None:
     if not is_double(call.arg(index)):
         raise _BAD_RADIUS
-    search.width = call.number(index)
+    search.width = call.float_arg(index)
     if search.width < 0:
         raise _NEGATIVE_RADIUS
-    search.unit = parse_distance_unit(call, index + 1)
+    search.unit_meters = parse_distance_unit(call, index + 1)
     search.shape = CIRCLE
 
 
@@ -79,19 +79,19 @@ def _parse_box(call: Call, search: GeoSearch, index: int) -> None:
         raise _BAD_WIDTH
     if not is_double(call.arg(index + 1)):
         raise _BAD_HEIGHT
-    search.width = call.number(index)
-    search.height = call.number(index + 1)
+    search.width = call.float_arg(index)
+    search.height = call.float_arg(index + 1)
     if search.width < 0 or search.height < 0:
         raise _NEGATIVE_BOX_SIZE
-    search.unit = parse_distance_unit(call, index + 2)
+    search.unit_meters = parse_distance_unit(call, index + 2)
     search.shape = BOX
 
 
 def _parse_polygon(call: Call, search: GeoSearch, index: int) -> int:
     """Parse `num-vertices longitude latitude ...` and return the arguments consumed."""
-    if not is_integer(call.arg(index)) or not _INT32_MIN <= call.integer(index) <= _INT32_MAX:
+    if not is_integer(call.arg(index)) or not _INT32_MIN <= call.int_arg(index) <= _INT32_MAX:
         raise _BAD_VERTICES
-    count = call.integer(index)
+    count = call.int_arg(index)
     if count < 3 or 2 * count >= call.count - index:
         raise _TOO_FEW_VERTICES
     search.begin_polygon()
@@ -112,17 +112,25 @@ def _parse_geosearch_option(
     if is_store and call.is_option(index, b"STOREDIST"):
         search.stores_distance = True
         return 1
-    allows_polygon = search.shape == POLYGON or not (search.origin or search.shape)
+    allows_polygon = search.shape == POLYGON or not (search.center_kind or search.shape)
     if allows_polygon and remaining and call.is_option(index, b"BYPOLYGON"):
         # As in Valkey, the last polygon wins.
         return 1 + _parse_polygon(call, search, index + 1)
     if search.shape == POLYGON:
         raise SYNTAX_ERROR
-    if remaining >= 1 and search.origin != _FROM_LONLAT and call.is_option(index, b"FROMMEMBER"):
-        _parse_center(call, search, zset, index + 1, _FROM_MEMBER)
+    if (
+        remaining >= 1
+        and search.center_kind != _CENTER_FROM_LONLAT
+        and call.is_option(index, b"FROMMEMBER")
+    ):
+        _parse_center(call, search, zset, index + 1, _CENTER_FROM_MEMBER)
         return 2
-    if remaining >= 2 and search.origin != _FROM_MEMBER and call.is_option(index, b"FROMLONLAT"):
-        _parse_center(call, search, zset, index + 1, _FROM_LONLAT)
+    if (
+        remaining >= 2
+        and search.center_kind != _CENTER_FROM_MEMBER
+        and call.is_option(index, b"FROMLONLAT")
+    ):
+        _parse_center(call, search, zset, index + 1, _CENTER_FROM_LONLAT)
         return 3
     if remaining >= 2 and search.shape != BOX and call.is_option(index, b"BYRADIUS"):
         _parse_radius(call, search, index + 1)
@@ -152,11 +160,11 @@ def _parse_options(
         elif call.is_option(index, b"ANY"):
             search.is_any = True
         elif call.is_option(index, b"ASC"):
-            search.direction = 1
+            search.sort_direction = 1
         elif call.is_option(index, b"DESC"):
-            search.direction = -1
+            search.sort_direction = -1
         elif has_more and call.is_option(index, b"COUNT"):
-            search.limit = call.integer(index + 1)
+            search.limit = call.int_arg(index + 1)
             if search.limit <= 0:
                 raise COUNT_OPTION_NOT_POSITIVE
             index += 1
@@ -178,8 +186,12 @@ def _parse_options(
 
 def _validate_options(call: Call, search: GeoSearch, is_geosearch: bool, is_store: bool) -> None:
     if is_store and (search.shows_distance or search.shows_hash or search.shows_position):
-        raise _GEOSEARCHSTORE_WITH_CONFLICT if is_geosearch else _GEORADIUS_STORE_WITH_CONFLICT
-    if is_geosearch and not search.origin and search.shape != POLYGON:
+        raise (
+            _GEOSEARCHSTORE_WITH_OPTION_ERROR
+            if is_geosearch
+            else _GEORADIUS_STORE_WITH_OPTION_ERROR
+        )
+    if is_geosearch and not search.center_kind and search.shape != POLYGON:
         call.raise_with_arg(b"ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for ", 0)
     if is_geosearch and not search.shape:
         call.raise_with_arg(b"ERR exactly one of BYRADIUS and BYBOX can be specified for ", 0)
@@ -192,15 +204,15 @@ def _validate_options(call: Call, search: GeoSearch, is_geosearch: bool, is_stor
 
 def _reply_search_results(call: Call, search: GeoSearch) -> None:
     parts = 1 + search.shows_distance + search.shows_hash + search.shows_position
-    call.reply_array(search.size)
-    for index in range(search.size):
+    call.reply_array(search.result_count)
+    for index in range(search.result_count):
         if parts > 1:
             call.reply_array(parts)
         call.reply_bulk(search.member(index))
         if search.shows_distance:
             reply_distance(call, search.distance(index))
         if search.shows_hash:
-            call.reply_integer(search.position_bits(index))
+            call.reply_integer(search.geohash_as_integer(index))
         if search.shows_position:
             reply_position(call, search.score(index))
 
@@ -209,12 +221,12 @@ def _store_search_results(
     call: Call, search: GeoSearch, zset: ZSetValue, target: int, event: bytes
 ) -> None:
     result = new_zset(zset)
-    for index in range(search.size):
+    for index in range(search.result_count):
         score = search.distance(index) if search.stores_distance else search.score(index)
         result.put(search.member(index), score)
-    call.reply_integer(search.size)
-    if search.size:
-        call.replace(target, result, "z", event, search.size)
+    call.reply_integer(search.result_count)
+    if search.result_count:
+        call.store_collection(target, result, "z", event, search.result_count)
     else:
         call.delete(target, b"del")
 
@@ -228,7 +240,7 @@ def run_georadius(call: Call, by_member: bool, is_store: bool) -> None:
     call.treat_as_read()
     zset = zset_at(call, 1)
     first = 3 if by_member else 4
-    _parse_center(call, search, zset, 2, _FROM_MEMBER if by_member else _FROM_LONLAT)
+    _parse_center(call, search, zset, 2, _CENTER_FROM_MEMBER if by_member else _CENTER_FROM_LONLAT)
     if not by_member or zset.size:
         _parse_radius(call, search, first)
     target = _parse_options(call, search, zset, first + 2, False, is_store)

@@ -10,19 +10,25 @@ This module also implements HSETEX, HGETEX and HGETDEL from Redis 8.0.
 
 from typing import Final
 
-from ...slots.keyspec import one_key
+from ...slots.keyspec import single_key_spec
 from ..core import HashValue, in_core
 from ..core.call.call import Call
-from ..core.types.hashes import NO_FIELD, NO_TTL, hash_at, name_fields, schedule_field_expiry
+from ..core.types.hashes import (
+    NO_FIELD,
+    NO_TTL,
+    hash_at,
+    record_changed_field_names,
+    schedule_field_expiry,
+)
 from ..dispatch.registry import READ_DELETE_KEY, READ_KEY, UPDATE_KEY, command_group, since
 from ..errors import SYNTAX_ERROR, CommandError
 from .hash_arguments import (
     parse_expire_time,
     parse_expiry_option,
     parse_expiry_unit,
-    parse_fields_end,
-    parse_fields_start,
-    parse_hexpire_fields_end,
+    parse_fields_end_index,
+    parse_fields_start_index,
+    parse_hexpire_fields_end_index,
 )
 
 command = command_group("hash")
@@ -46,8 +52,8 @@ _HGETEX_EXPIRY_CONFLICT: Final = CommandError(
     b"ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified"
 )
 _MULTIPLE_CONDITION_FLAGS: Final = CommandError(b"ERR Multiple condition flags specified")
-_FIELDS_TWICE: Final = CommandError(b"ERR FIELDS keyword specified multiple times")
-_FIELDS_MISSING: Final = CommandError(b"ERR missing FIELDS argument")
+_FIELDS_KEYWORD_REPEATED_ERROR: Final = CommandError(b"ERR FIELDS keyword specified multiple times")
+_FIELDS_KEYWORD_MISSING_ERROR: Final = CommandError(b"ERR missing FIELDS argument")
 
 
 # --- conditions ----------------------------------------------------------------------------------
@@ -75,18 +81,18 @@ def _condition_allows(condition: int, old_ms: int, new_ms: int) -> bool:
 # --- changes -------------------------------------------------------------------------------------
 
 
-def _propagate_selected_fields(call: Call) -> None:
+def _propagate_remembered_fields(call: Call) -> None:
     for position in range(call.remembered_count):
-        call.propagate_arg(call.remembered(position))
+        call.propagate_arg(call.remembered_arg(position))
 
 
 def _record_field_deletion(call: Call, fields: HashValue) -> None:
     """Record the deletion of the selected fields and propagate it as HDEL."""
     call.propagate_as(b"HDEL", 1 + call.remembered_count)
     call.propagate_arg(call.arg(1))
-    _propagate_selected_fields(call)
-    call.changed(fields, b"hdel", call.remembered_count)
-    name_fields(call)
+    _propagate_remembered_fields(call)
+    call.record_change(fields, b"hdel", call.remembered_count)
+    record_changed_field_names(call)
 
 
 def _record_expiry_change(
@@ -107,23 +113,23 @@ def _record_expiry_change(
     call.propagate_integer(expire_at_ms)
     call.propagate_literal(b"FIELDS")
     call.propagate_integer(call.remembered_count)
-    _propagate_selected_fields(call)
+    _propagate_remembered_fields(call)
     is_first = not is_due_sooner and fields.is_earliest_expiry(expire_at_ms)
-    call.changed(fields, b"hexpire", call.remembered_count)
-    name_fields(call)
+    call.record_change(fields, b"hexpire", call.remembered_count)
+    record_changed_field_names(call)
     if is_first:
         schedule_field_expiry(call, expire_at_ms)
 
 
 def _is_already_expired(call: Call, expire_at_ms: int) -> bool:
     """Return whether fields with this expiration time must be deleted immediately."""
-    return expire_at_ms <= call.now_ms and call.may_expire()
+    return expire_at_ms <= call.now_ms and call.may_delete_expired_keys()
 
 
 # --- setting TTLs ---------------------------------------------------------------------------------
 
 
-def _expire_fields(call: Call, unit_ms: int, is_relative: bool) -> None:
+def _set_fields_expiry(call: Call, unit_ms: int, is_relative: bool) -> None:
     fields = hash_at(call, 1)
     expire_at_ms = parse_expire_time(call, 2, unit_ms, is_relative)
     condition = first = end = 0
@@ -133,9 +139,9 @@ def _expire_fields(call: Call, unit_ms: int, is_relative: bool) -> None:
     while index < call.count:
         if call.is_option(index, b"FIELDS"):
             if first:
-                raise _FIELDS_TWICE
+                raise _FIELDS_KEYWORD_REPEATED_ERROR
             first = index + 2
-            end = parse_hexpire_fields_end(call, index)
+            end = parse_hexpire_fields_end_index(call, index)
             index = end
             continue
         parsed_condition = _parse_condition(call, index)
@@ -146,7 +152,7 @@ def _expire_fields(call: Call, unit_ms: int, is_relative: bool) -> None:
         condition = parsed_condition
         index += 1
     if not first:
-        raise _FIELDS_MISSING
+        raise _FIELDS_KEYWORD_MISSING_ERROR
     if has_conflict:
         raise _MULTIPLE_CONDITION_FLAGS
     is_expired = _is_already_expired(call, expire_at_ms)
@@ -159,9 +165,9 @@ def _expire_fields(call: Call, unit_ms: int, is_relative: bool) -> None:
         if not _condition_allows(condition, old_ms, expire_at_ms):
             call.reply_integer(0)
             continue
-        call.remember(index)
+        call.remember_arg(index)
         if is_expired:
-            fields.drop(call.arg(index))
+            fields.remove_field(call.arg(index))
             call.reply_integer(2)
         else:
             is_due_sooner = is_due_sooner or 0 <= old_ms < expire_at_ms
@@ -175,7 +181,7 @@ def _expire_fields(call: Call, unit_ms: int, is_relative: bool) -> None:
 @in_core
 def hexpire(call: Call) -> None:
     """Sets the time until fields expire, in seconds."""
-    _expire_fields(call, 1000, True)
+    _set_fields_expiry(call, 1000, True)
 
 
 @command(f"HPEXPIRE {_EXPIRE_SYNTAX.format('milliseconds')}", "write fast", UPDATE_KEY)
@@ -183,7 +189,7 @@ def hexpire(call: Call) -> None:
 @in_core
 def hpexpire(call: Call) -> None:
     """Sets the time until fields expire, in milliseconds."""
-    _expire_fields(call, 1, True)
+    _set_fields_expiry(call, 1, True)
 
 
 @command(f"HEXPIREAT {_EXPIRE_SYNTAX.format('unix-time-seconds')}", "write fast", UPDATE_KEY)
@@ -191,7 +197,7 @@ def hpexpire(call: Call) -> None:
 @in_core
 def hexpireat(call: Call) -> None:
     """Sets the expiry time of fields, as Unix time in seconds."""
-    _expire_fields(call, 1000, False)
+    _set_fields_expiry(call, 1000, False)
 
 
 @command(
@@ -203,7 +209,7 @@ def hexpireat(call: Call) -> None:
 @in_core
 def hpexpireat(call: Call) -> None:
     """Sets the expiry time of fields, as Unix time in milliseconds."""
-    _expire_fields(call, 1, False)
+    _set_fields_expiry(call, 1, False)
 
 
 # --- reading TTLs --------------------------------------------------------------------------------
@@ -212,7 +218,7 @@ def hpexpireat(call: Call) -> None:
 def _reply_field_ttls(call: Call, base_ms: int, unit_ms: int) -> None:
     """Reply with the fields' expiration times, relative to `base_ms` and rounded up."""
     fields = hash_at(call, 1)
-    first = parse_fields_start(call)
+    first = parse_fields_start_index(call)
     call.reply_array(call.count - first)
     for index in range(first, call.count):
         expire_at_ms = fields.field_expiry(call.arg(index))
@@ -259,7 +265,7 @@ def _persist_field(call: Call, fields: HashValue, index: int) -> int:
     if expire_at_ms < 0:
         return expire_at_ms
     fields.set_field_expiry(call.arg(index), NO_TTL)
-    call.remember(index)
+    call.remember_arg(index)
     return 1
 
 
@@ -269,22 +275,22 @@ def _persist_field(call: Call, fields: HashValue, index: int) -> int:
 def hpersist(call: Call) -> None:
     """Removes the expiry times of fields."""
     fields = hash_at(call, 1)
-    first = parse_fields_start(call)
+    first = parse_fields_start_index(call)
     call.reply_array(call.count - first)
     for index in range(first, call.count):
         call.reply_integer(_persist_field(call, fields, index))
     if call.remembered_count:
-        call.changed(fields, b"hpersist", 1)
-        name_fields(call)
+        call.record_change(fields, b"hpersist", 1)
+        record_changed_field_names(call)
 
 
 # --- values and TTLs -----------------------------------------------------------------------------
 
 
-def _reply_field(call: Call, fields: HashValue, index: int) -> bool:
+def _reply_field_value(call: Call, fields: HashValue, index: int) -> bool:
     """Reply with a field's value or null, and return whether the field exists."""
-    text = fields.read(call.arg(index))
-    if fields.is_missing:
+    text = fields.read_field(call.arg(index))
+    if fields.was_field_missing:
         call.reply_null()
         return False
     call.reply_bulk(text)
@@ -297,12 +303,12 @@ def _reply_field(call: Call, fields: HashValue, index: int) -> bool:
 def hgetdel(call: Call) -> None:
     """Returns the values of fields, and deletes them."""
     fields = hash_at(call, 1)
-    first = parse_fields_start(call)
+    first = parse_fields_start_index(call)
     call.reply_array(call.count - first)
     for index in range(first, call.count):
-        if _reply_field(call, fields, index):
-            fields.drop(call.arg(index))
-            call.remember(index)
+        if _reply_field_value(call, fields, index):
+            fields.remove_field(call.arg(index))
+            call.remember_arg(index)
     if call.remembered_count:
         _record_field_deletion(call, fields)
 
@@ -311,7 +317,11 @@ def hgetdel(call: Call) -> None:
     "HGETEX key [expiration:oneof(EX seconds|PX milliseconds|EXAT unix-time-seconds|"
     "PXAT unix-time-milliseconds|PERSIST)] FIELDS (numfields field...)",
     "write fast",
-    (one_key(1, "RW", "ACCESS", "UPDATE", notes="RW and UPDATE because it changes the TTL"),),
+    (
+        single_key_spec(
+            1, "RW", "ACCESS", "UPDATE", notes="RW and UPDATE because it changes the TTL"
+        ),
+    ),
 )
 @since("8.0.0", _PER_FIELD_COMPLEXITY)
 @in_core
@@ -325,9 +335,9 @@ def hgetex(call: Call) -> None:
     while index < call.count:
         if call.is_option(index, b"FIELDS"):
             if first:
-                raise _FIELDS_TWICE
+                raise _FIELDS_KEYWORD_REPEATED_ERROR
             first = index + 2
-            end = parse_fields_end(call, index, 1)
+            end = parse_fields_end_index(call, index, 1)
             index = end
             continue
         if not parse_expiry_unit(call, index) and not call.is_option(index, b"PERSIST"):
@@ -341,20 +351,20 @@ def hgetex(call: Call) -> None:
             index += 1
         index += 1
     if not first:
-        raise _FIELDS_MISSING
+        raise _FIELDS_KEYWORD_MISSING_ERROR
     is_expired = expire_at_ms >= 0 and _is_already_expired(call, expire_at_ms)
     call.reply_array(end - first)
     for index in range(first, end):
-        if not _reply_field(call, fields, index):
+        if not _reply_field_value(call, fields, index):
             continue
         if persists:
             _persist_field(call, fields, index)
         elif expire_at_ms >= 0:
             if is_expired:
-                fields.drop(call.arg(index))
+                fields.remove_field(call.arg(index))
             else:
                 fields.set_field_expiry(call.arg(index), expire_at_ms)
-            call.remember(index)
+            call.remember_arg(index)
     if not persists:
         _record_expiry_change(call, fields, expire_at_ms, is_expired, False)
     elif call.remembered_count:
@@ -362,9 +372,9 @@ def hgetex(call: Call) -> None:
         call.propagate_arg(call.arg(1))
         call.propagate_literal(b"FIELDS")
         call.propagate_integer(call.remembered_count)
-        _propagate_selected_fields(call)
-        call.changed(fields, b"hpersist", call.remembered_count)
-        name_fields(call)
+        _propagate_remembered_fields(call)
+        call.record_change(fields, b"hpersist", call.remembered_count)
+        record_changed_field_names(call)
 
 
 def _all_fields_meet_condition(
@@ -373,8 +383,8 @@ def _all_fields_meet_condition(
     """Return whether all fields exist (XX) or none of them does (NX)."""
     if condition:
         for index in range(first, end, 2):
-            fields.read(call.arg(index))
-            if fields.is_missing == (condition == _XX):
+            fields.read_field(call.arg(index))
+            if fields.was_field_missing == (condition == _XX):
                 return False
     return True
 
@@ -401,9 +411,9 @@ def hsetex(call: Call) -> None:
     while index < call.count:
         if call.is_option(index, b"FIELDS"):
             if first:
-                raise _FIELDS_TWICE
+                raise _FIELDS_KEYWORD_REPEATED_ERROR
             first = index + 2
-            end = parse_fields_end(call, index, 2)
+            end = parse_fields_end_index(call, index, 2)
             index = end
             continue
         unit = parse_expiry_unit(call, index)
@@ -428,9 +438,9 @@ def hsetex(call: Call) -> None:
             call.raise_with_arg(b"ERR unknown argument: ", index)
         index += 1
     if not first:
-        raise _FIELDS_MISSING
+        raise _FIELDS_KEYWORD_MISSING_ERROR
     fields = hash_at(call, 1)
-    is_refused = key_condition != 0 and call.is_missing == (key_condition == _XX)
+    is_refused = key_condition != 0 and call.is_key_missing == (key_condition == _XX)
     if is_refused or not _all_fields_meet_condition(call, fields, first, end, condition):
         call.reply_integer(0)
     else:
@@ -445,17 +455,17 @@ def _set_fields(
         fields.set_field(call.arg(index), call.arg(index + 1), keep_ttl)
         if expire_at_ms >= 0 and not is_expired:
             fields.set_field_expiry(call.arg(index), expire_at_ms)
-        call.remember(index)
+        call.remember_arg(index)
     call.reply_integer(1)
     # If the fields also get a TTL, the changes are counted below.
-    call.changed(fields, b"hset", 0 if expire_at_ms >= 0 else call.remembered_count)
-    name_fields(call)
+    call.record_change(fields, b"hset", 0 if expire_at_ms >= 0 else call.remembered_count)
+    record_changed_field_names(call)
     if expire_at_ms < 0:
         return
     fields = hash_at(call, 1)
     if is_expired:
         for index in range(first, end, 2):
-            fields.drop(call.arg(index))
+            fields.remove_field(call.arg(index))
         _record_field_deletion(call, fields)
         return
     call.propagate_as(b"HSETEX", end - first + 5)
@@ -464,6 +474,6 @@ def _set_fields(
     call.propagate_integer(expire_at_ms)
     for index in range(first - 2, end):
         call.propagate_arg(call.arg(index))
-    call.changed(fields, b"hexpire", call.remembered_count)
-    name_fields(call)
+    call.record_change(fields, b"hexpire", call.remembered_count)
+    record_changed_field_names(call)
     schedule_field_expiry(call, expire_at_ms)

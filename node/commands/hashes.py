@@ -3,22 +3,29 @@
 from typing import Final
 
 from ..core import HashValue, in_core
-from ..core.call.call import Call, Slice, integer_to_slice, is_integer, parse_int_or_raise, size_of
+from ..core.call.call import (
+    Call,
+    Slice,
+    integer_to_slice,
+    is_integer,
+    parse_int_or_raise,
+    slice_length,
+)
 from ..core.store.scanning import parse_scan_cursor
 from ..core.types.hashes import (
-    check_float,
     float_sum,
     hash_at,
     hash_for_full_read,
-    name_fields,
+    record_changed_field_names,
     reply_fields,
+    validate_float_increment,
 )
-from ..core.types.members import reply_random, reply_random_members
+from ..core.types.members import reply_one_random_member, reply_random_members
 from ..dispatch.registry import (
     DELETE_KEY,
     INSERT_KEY,
     READ_KEY,
-    READ_METADATA_KEY,
+    READ_KEY_WITHOUT_VALUE,
     READ_UPDATE_KEY,
     UPDATE_KEY,
     command_group,
@@ -46,9 +53,9 @@ def _set_field_value_pairs(call: Call) -> int:
     created = 0
     for index in range(2, call.count, 2):
         created += fields.set_field(call.arg(index), call.arg(index + 1), False)
-        call.remember(index)
-    call.changed(fields, b"hset", call.count // 2 - 1)
-    name_fields(call)
+        call.remember_arg(index)
+    call.record_change(fields, b"hset", call.count // 2 - 1)
+    record_changed_field_names(call)
     return created
 
 
@@ -76,9 +83,9 @@ def hmset(call: Call) -> None:
 def _set_field_keeping_ttl(call: Call, fields: HashValue, text: Slice, event: bytes) -> None:
     """Set the field named by argument 2, preserving its TTL."""
     fields.set_field(call.arg(2), text, True)
-    call.remember(2)
-    call.changed(fields, event, 1)
-    name_fields(call)
+    call.remember_arg(2)
+    call.record_change(fields, event, 1)
+    record_changed_field_names(call)
 
 
 @command("HSETNX key field value", "write denyoom fast", INSERT_KEY)
@@ -87,8 +94,8 @@ def _set_field_keeping_ttl(call: Call, fields: HashValue, text: Slice, event: by
 def hsetnx(call: Call) -> None:
     """Sets a field of a hash, unless it exists."""
     fields = hash_at(call, 1)
-    fields.read(call.arg(2))
-    if not fields.is_missing:
+    fields.read_field(call.arg(2))
+    if not fields.was_field_missing:
         call.reply_integer(0)
         return
     _set_field_keeping_ttl(call, fields, call.arg(3), b"hset")
@@ -100,13 +107,13 @@ def hsetnx(call: Call) -> None:
 @in_core
 def hincrby(call: Call) -> None:
     """Increments a number in a field by an integer."""
-    number = call.integer(3)
+    number = call.int_arg(3)
     fields = hash_at(call, 1)
-    text = fields.read(call.arg(2))
-    if not fields.is_missing:
+    text = fields.read_field(call.arg(2))
+    if not fields.was_field_missing:
         if not is_integer(text):
             raise _NOT_AN_INTEGER
-        number = call.sum(parse_int_or_raise(text), number)
+        number = call.checked_add(parse_int_or_raise(text), number)
     _set_field_keeping_ttl(call, fields, integer_to_slice(number), b"hincrby")
     call.reply_integer(number)
 
@@ -116,10 +123,10 @@ def hincrby(call: Call) -> None:
 @in_core
 def hincrbyfloat(call: Call) -> None:
     """Increments a number in a field by a floating-point number."""
-    check_float(call.arg(3))
+    validate_float_increment(call.arg(3))
     fields = hash_at(call, 1)
-    text = fields.read(call.arg(2))
-    if fields.is_missing:
+    text = fields.read_field(call.arg(2))
+    if fields.was_field_missing:
         text = integer_to_slice(0)
     text = float_sum(text, call.arg(3))
     # Replicate the result rather than the increment, since another machine might round differently.
@@ -145,20 +152,20 @@ def hdel(call: Call) -> None:
     """Deletes fields of a hash; returns the number of fields deleted."""
     fields = hash_at(call, 1)
     for index in range(2, call.count):
-        if fields.drop(call.arg(index)):
-            call.remember(index)
+        if fields.remove_field(call.arg(index)):
+            call.remember_arg(index)
     call.reply_integer(call.remembered_count)
     if call.remembered_count:
-        call.changed(fields, b"hdel", call.remembered_count)
-        name_fields(call)
+        call.record_change(fields, b"hdel", call.remembered_count)
+        record_changed_field_names(call)
 
 
 # --- single fields -------------------------------------------------------------------------------
 
 
-def _reply_field(call: Call, fields: HashValue, field: Slice) -> None:
-    text = fields.read(field)
-    if fields.is_missing:
+def _reply_field_value(call: Call, fields: HashValue, field: Slice) -> None:
+    text = fields.read_field(field)
+    if fields.was_field_missing:
         call.reply_null()
     else:
         call.reply_bulk(text)
@@ -169,7 +176,7 @@ def _reply_field(call: Call, fields: HashValue, field: Slice) -> None:
 @in_core
 def hget(call: Call) -> None:
     """Returns the value of a field."""
-    _reply_field(call, hash_at(call, 1), call.arg(2))
+    _reply_field_value(call, hash_at(call, 1), call.arg(2))
 
 
 @command("HMGET key field...", "readonly fast", READ_KEY)
@@ -180,31 +187,31 @@ def hmget(call: Call) -> None:
     fields = hash_at(call, 1)
     call.reply_array(call.count - 2)
     for index in range(2, call.count):
-        _reply_field(call, fields, call.arg(index))
+        _reply_field_value(call, fields, call.arg(index))
 
 
-@command("HSTRLEN key field", "readonly fast", READ_METADATA_KEY)
+@command("HSTRLEN key field", "readonly fast", READ_KEY_WITHOUT_VALUE)
 @since("3.2.0")
 @in_core
 def hstrlen(call: Call) -> None:
     """Returns the length of a field's value, or 0."""
-    call.reply_integer(size_of(hash_at(call, 1).read(call.arg(2))))
+    call.reply_integer(slice_length(hash_at(call, 1).read_field(call.arg(2))))
 
 
-@command("HEXISTS key field", "readonly fast", READ_METADATA_KEY)
+@command("HEXISTS key field", "readonly fast", READ_KEY_WITHOUT_VALUE)
 @since("2.0.0")
 @in_core
 def hexists(call: Call) -> None:
     """Returns whether a field exists."""
     fields = hash_at(call, 1)
-    fields.read(call.arg(2))
-    call.reply_integer(0 if fields.is_missing else 1)
+    fields.read_field(call.arg(2))
+    call.reply_integer(0 if fields.was_field_missing else 1)
 
 
 # --- whole hashes --------------------------------------------------------------------------------
 
 
-@command("HLEN key", "readonly fast", READ_METADATA_KEY)
+@command("HLEN key", "readonly fast", READ_KEY_WITHOUT_VALUE)
 @since("2.0.0")
 @in_core
 def hlen(call: Call) -> None:
@@ -242,7 +249,7 @@ def hvals(call: Call) -> None:
 def hrandfield(call: Call) -> None:
     """Returns one or more random fields."""
     if call.count == 2:
-        reply_random(call, hash_for_full_read(call, 1))
+        reply_one_random_member(call, hash_for_full_read(call, 1))
         return
     count = parse_signed_count(call, 2)
     if call.count > 4 or (call.count == 4 and not call.is_option(3, b"WITHVALUES")):

@@ -13,11 +13,11 @@ from ..features.hot_key_tracking import HotKeysOptions, HotKeyTracking
 from ..resp.encoder import OK
 from ..values.numbers import parse_integer
 from .arguments import parse_slot
-from .containers import declare_container_command
+from .container_commands import declare_container_command
 
-_FLAGS: Final = "admin noscript"
-_TIPS: Final = "request_policy:special"
-_METRICS: Final = frozenset({b"CPU", b"NET"})
+_SUBCOMMAND_FLAGS: Final = "admin noscript"
+_COMMAND_TIPS: Final = "request_policy:special"
+_METRIC_NAMES: Final = frozenset({b"CPU", b"NET"})
 #: The maximum value of each numeric option, and the error message for invalid values.
 _OPTION_LIMITS: Final = {
     b"METRICS": (2, b"count must be > 0 and <= 2"),
@@ -47,7 +47,7 @@ def _parse_metrics(args: list[bytes]) -> list[bytes]:
     names = [name.upper() for name in args[4 : 4 + count]]
     if len(names) < count:
         raise CommandError(b"ERR METRICS count does not match number of metric types provided")
-    if _METRICS.isdisjoint(names):
+    if _METRIC_NAMES.isdisjoint(names):
         raise CommandError(b"ERR METRICS no valid metrics passed. Supported: CPU|NET")
     if len(set(names)) < count:
         raise CommandError(b"ERR METRICS %b defined more than once!" % names[0])
@@ -64,16 +64,16 @@ def _parse_slots(count_text: bytes, rest: list[bytes], cluster: Cluster | None) 
     if len(set(slots)) < count:
         raise CommandError(b"ERR duplicate slot number")
     chosen = SlotSet.of(slots)
-    for slot in chosen - _shard_slots(cluster):
+    for slot in chosen - _own_shard_slots(cluster):
         raise CommandError(b"ERR slot %d not handled by this node" % slot)
     return chosen
 
 
-def _shard_slots(cluster: Cluster | None) -> SlotSet:
+def _own_shard_slots(cluster: Cluster | None) -> SlotSet:
     """Return the slots owned by this node or, on a replica, by its primary."""
     if cluster is None:
         return SlotSet.full()
-    view = cluster.view
+    view = cluster.routing_state
     owner = view.primary_id or view.my_id
     return SlotSet.of(slot for slot in range(SLOT_COUNT) if view.table.owner(slot) == owner)
 
@@ -81,10 +81,10 @@ def _shard_slots(cluster: Cluster | None) -> SlotSet:
 @command(
     "HOTKEYS START METRICS (count [CPU] [NET]) [COUNT k:integer] [DURATION seconds:integer] "
     "[SAMPLE ratio:integer] [SLOTS (count slot:integer...)]",
-    _FLAGS,
+    _SUBCOMMAND_FLAGS,
     arity=-2,
 )
-@since("8.6.0", tips=_TIPS)
+@since("8.6.0", tips=_COMMAND_TIPS)
 def hotkeys_start(
     session: Session, args: list[bytes], tracking: HotKeyTracking, parts: NodeParts
 ) -> bytes:
@@ -116,8 +116,8 @@ def hotkeys_start(
     return OK
 
 
-@command("HOTKEYS STOP", _FLAGS)
-@since("8.6.0", tips=_TIPS)
+@command("HOTKEYS STOP", _SUBCOMMAND_FLAGS)
+@since("8.6.0", tips=_COMMAND_TIPS)
 def hotkeys_stop(session: Session, args: list[bytes], tracking: HotKeyTracking) -> bytes:
     """Ends the measurement and keeps its results; returns nil if none is active."""
     if not tracking.is_active:
@@ -126,8 +126,8 @@ def hotkeys_stop(session: Session, args: list[bytes], tracking: HotKeyTracking) 
     return OK
 
 
-@command("HOTKEYS RESET", _FLAGS)
-@since("8.6.0", tips=_TIPS)
+@command("HOTKEYS RESET", _SUBCOMMAND_FLAGS)
+@since("8.6.0", tips=_COMMAND_TIPS)
 def hotkeys_reset(session: Session, args: list[bytes], tracking: HotKeyTracking) -> bytes:
     """Deletes the results of a measurement that has ended."""
     if tracking.is_active:
@@ -136,11 +136,11 @@ def hotkeys_reset(session: Session, args: list[bytes], tracking: HotKeyTracking)
     return OK
 
 
-@command("HOTKEYS GET", _FLAGS)
+@command("HOTKEYS GET", _SUBCOMMAND_FLAGS)
 @since(
     "8.6.0",
     "O(N) in the number of slots",
-    tips=f"nondeterministic_output {_TIPS} response_policy:special",
+    tips=f"nondeterministic_output {_COMMAND_TIPS} response_policy:special",
 )
 def hotkeys_get(
     session: Session, args: list[bytes], tracking: HotKeyTracking, parts: NodeParts
@@ -150,13 +150,13 @@ def hotkeys_get(
     if measurement is None:
         return session.encoder.null
     options, cpu_before = measurement.options, measurement.cpu_at_start
-    ended_ms, cpu = measurement.end or tracking.now()
-    slots = options.slots or _shard_slots(parts.get(Cluster))
-    costs = {"all-commands-all-slots": measurement.total}
+    ended_ms, cpu = measurement.end_times or tracking.wall_and_cpu_times()
+    slots = options.slots or _own_shard_slots(parts.get(Cluster))
+    costs = {"all-commands-all-slots": measurement.total_cost}
     if options.slots is not None:
-        costs = {"all-commands-selected-slots": measurement.selected, **costs}
+        costs = {"all-commands-selected-slots": measurement.selected_slots_cost, **costs}
         if options.sample_ratio > 1:
-            costs = {"sampled-commands-selected-slots": measurement.sampled, **costs}
+            costs = {"sampled-commands-selected-slots": measurement.sampled_cost, **costs}
     report: dict[str, object] = {
         "tracking-active": int(tracking.is_active),
         "sample-ratio": options.sample_ratio,
@@ -170,10 +170,10 @@ def hotkeys_get(
     if b"CPU" in options.metrics:
         report["total-cpu-time-user-ms"] = int((cpu.user_s - cpu_before.user_s) * 1000)
         report["total-cpu-time-sys-ms"] = int((cpu.system_s - cpu_before.system_s) * 1000)
-        top = measurement.nanoseconds_by_key.most_common(options.count)
+        top = measurement.nanoseconds_by_key.most_common(options.top_key_count)
         rankings["by-cpu-time-us"] = [each for key, time in top for each in (key, time // 1000)]
     if b"NET" in options.metrics:
-        report["total-net-bytes"] = measurement.sampled.net_bytes
-        top = measurement.bytes_by_key.most_common(options.count)
+        report["total-net-bytes"] = measurement.sampled_cost.net_bytes
+        top = measurement.bytes_by_key.most_common(options.top_key_count)
         rankings["by-net-bytes"] = [each for pair in top for each in pair]
     return session.encoder.encode([report | rankings])

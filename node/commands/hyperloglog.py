@@ -9,7 +9,7 @@ exceptions to error replies.
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from ...slots.keyspec import key_range, one_key
+from ...slots.keyspec import key_range_spec, single_key_spec
 from ..core import in_core
 from ..core.call.call import Call, byte_at
 from ..core.types import hyperloglog_format
@@ -23,7 +23,7 @@ from ..resp.encoder import OK, ONE, ZERO, array, bulk, integer, simple_string
 command = command_group("hyperloglog")
 
 _NOT_A_HYPERLOGLOG: Final = CommandError(b"WRONGTYPE Key is not a valid HyperLogLog string value.")
-_CORRUPTED: Final = CommandError(b"INVALIDOBJ Corrupted HLL object detected")
+_CORRUPT_HLL_ERROR: Final = CommandError(b"INVALIDOBJ Corrupted HLL object detected")
 
 
 #: Exceptions raised for invalid values, and the corresponding error replies.
@@ -33,7 +33,7 @@ _FORMAT_EXCEPTIONS: Final = (
 )
 _ERROR_REPLY_BY_EXCEPTION: Final = {
     hyperloglog_format.NotHyperLogLogError: _NOT_A_HYPERLOGLOG,
-    hyperloglog_format.CorruptedHyperLogLogError: _CORRUPTED,
+    hyperloglog_format.CorruptedHyperLogLogError: _CORRUPT_HLL_ERROR,
 }
 
 
@@ -42,12 +42,12 @@ _ERROR_REPLY_BY_EXCEPTION: Final = {
 @in_core
 def pfadd(call: Call) -> None:
     """Adds elements to a HyperLogLog; returns whether the estimate may have changed."""
-    text = call.string(1)
-    if not (call.is_missing or is_hyperloglog(text)):
+    text = call.key_string(1)
+    if not (call.is_key_missing or is_hyperloglog(text)):
         raise _NOT_A_HYPERLOGLOG
     changes: int = add_elements(call, text)
     if changes < 0:
-        raise _CORRUPTED
+        raise _CORRUPT_HLL_ERROR
     call.reply_integer(min(changes, 1))
 
 
@@ -55,8 +55,8 @@ def pfadd(call: Call) -> None:
 def _reply_cached_estimate(call: Call) -> None:
     """Reply with the cached estimate if there is a single key and its cache is valid."""
     if call.count == 2:
-        text = call.string(1)
-        if call.is_missing or (is_hyperloglog(text) and byte_at(text, 15) < 128):
+        text = call.key_string(1)
+        if call.is_key_missing or (is_hyperloglog(text) and byte_at(text, 15) < 128):
             estimate: int = 0
             for index in range(15, 7, -1):
                 estimate = estimate << 8 | byte_at(text, index)
@@ -66,7 +66,7 @@ def _reply_cached_estimate(call: Call) -> None:
 @command(
     "PFCOUNT key...",
     "readonly may_replicate",
-    (key_range(1, "RW", "ACCESS", notes="The estimate is cached in the value"),),
+    (key_range_spec(1, "RW", "ACCESS", notes="The estimate is cached in the value"),),
     at_once=_reply_cached_estimate,
 )
 @since("2.8.9", "O(1) for one key, where the estimate is cached; O(N) for N keys")
@@ -76,8 +76,10 @@ def pfcount(session: Session, args: list[bytes]) -> bytes:
     key = args[1]
     try:
         if len(args) > 2:
-            return integer(hyperloglog_format.count_union(_existing_values(session, args[1:])))
-        value = db.string(key)
+            return integer(
+                hyperloglog_format.count_union(_values_of_existing_keys(session, args[1:]))
+            )
+        value = db.get_string(key)
         if value is None:
             return ZERO
         estimate, updated_value = hyperloglog_format.count(bytes(value))
@@ -85,15 +87,15 @@ def pfcount(session: Session, args: list[bytes]) -> bytes:
         raise _ERROR_REPLY_BY_EXCEPTION[type(error)] from None
     if updated_value is not None:
         # Updating the cached estimate modifies the value, so this read counts as a write.
-        db.put(key, updated_value)
-        db.changed(key, "$", b"")
+        db.set_keeping_ttl(key, updated_value)
+        db.record_change(key, "$", b"")
     return integer(estimate)
 
 
-def _existing_values(session: Session, keys: list[bytes]) -> Iterator[bytes]:
+def _values_of_existing_keys(session: Session, keys: list[bytes]) -> Iterator[bytes]:
     """Yield the values of existing keys, lazily so that errors are raised in key order."""
     for key in keys:
-        value = session.db.string(key)
+        value = session.db.get_string(key)
         if value is not None:
             yield bytes(value)
 
@@ -101,7 +103,7 @@ def _existing_values(session: Session, keys: list[bytes]) -> Iterator[bytes]:
 @command(
     "PFMERGE destkey [sourcekey...]",
     "write denyoom",
-    (one_key(1, "RW", "ACCESS", "INSERT"), key_range(2, "RO", "ACCESS")),
+    (single_key_spec(1, "RW", "ACCESS", "INSERT"), key_range_spec(2, "RO", "ACCESS")),
 )
 @since("2.8.9", "O(N), N HyperLogLogs")
 def pfmerge(session: Session, args: list[bytes]) -> bytes:
@@ -110,10 +112,10 @@ def pfmerge(session: Session, args: list[bytes]) -> bytes:
     destination = args[1]
     try:
         values: list[bytes] = []
-        for value in _existing_values(session, args[1:]):
+        for value in _values_of_existing_keys(session, args[1:]):
             # Validate each value now, so that the first invalid key determines the error. Only
             # sparse values can be corrupt.
-            hyperloglog_format.check_untrusted(value)
+            hyperloglog_format.require_valid_header(value)
             if hyperloglog_format.encoding_name(value) == b"sparse":
                 hyperloglog_format.read_registers(value)
             values.append(value)
@@ -123,8 +125,8 @@ def pfmerge(session: Session, args: list[bytes]) -> bytes:
         )
     except _FORMAT_EXCEPTIONS as error:
         raise _ERROR_REPLY_BY_EXCEPTION[type(error)] from None
-    db.put(destination, new)
-    db.changed(destination, "$", b"pfadd")
+    db.set_keeping_ttl(destination, new)
+    db.record_change(destination, "$", b"pfadd")
     return OK
 
 
@@ -136,7 +138,7 @@ def _pfdebug_key_access(args: Sequence[bytes]) -> int:
 @command(
     "PFDEBUG subcommand key",
     "write denyoom admin",
-    (one_key(2, "RW", "ACCESS"),),
+    (single_key_spec(2, "RW", "ACCESS"),),
     access=_pfdebug_key_access,
 )
 @since("2.8.9", "Depends on the subcommand")
@@ -154,7 +156,7 @@ def pfdebug(session: Session, args: list[bytes]) -> bytes:
 
 
 def _run_pfdebug_subcommand(session: Session, subcommand: bytes, key: bytes, value: bytes) -> bytes:
-    hyperloglog_format.check_untrusted(value)
+    hyperloglog_format.require_valid_header(value)
     match subcommand.upper():
         case b"GETREG":
             registers = hyperloglog_format.read_registers(value)
@@ -177,8 +179,8 @@ def _make_dense(session: Session, key: bytes, value: bytes) -> bool:
     dense = hyperloglog_format.to_dense(value)
     if dense is None:
         return False
-    session.db.put(key, dense)
-    session.db.changed(key, "$", b"")
+    session.db.set_keeping_ttl(key, dense)
+    session.db.record_change(key, "$", b"")
     return True
 
 

@@ -14,5 +14,5 @@ from ..observe.registry import InfoRegistry
 )
 def info(session: Session, args: list[bytes], info: InfoRegistry) -> bytes:
     """Returns information and statistics about the server."""
-    text = info.text([*map(decode_lossless, args[1:])], session)
+    text = info.render([*map(decode_lossless, args[1:])], session)
     return session.encoder.verbatim(text.encode("utf-8", "surrogateescape"))

@@ -15,11 +15,11 @@ from ..errors import CommandError, invalid_expire_time
 
 command = command_group("generic")
 
-_NO_KEY: Final = -2
-_NO_TTL: Final = -1
-_SECONDS_MAX: Final = INTEGER_MAXIMUM // 1000
+_TTL_REPLY_NO_KEY: Final = -2
+_TTL_REPLY_NO_EXPIRY: Final = -1
+_EXPIRE_SECONDS_MAX: Final = INTEGER_MAXIMUM // 1000
 #: Round toward zero, like integer division in C.
-_SECONDS_MIN: Final = -(-INTEGER_MINIMUM // 1000)
+_EXPIRE_SECONDS_MIN: Final = -(-INTEGER_MINIMUM // 1000)
 
 #: Conditions for replacing an expiration time. A key without a TTL counts as never expiring.
 _NX: Final = 1
@@ -31,10 +31,10 @@ _NX_CONFLICT: Final = CommandError(
     b"ERR NX and XX, GT or LT options at the same time are not compatible"
 )
 _GT_LT_CONFLICT: Final = CommandError(b"ERR GT and LT options at the same time are not compatible")
-_BAD_EXPIRE: Final = invalid_expire_time(b"expire")
-_BAD_PEXPIRE: Final = invalid_expire_time(b"pexpire")
-_BAD_EXPIREAT: Final = invalid_expire_time(b"expireat")
-_BAD_PEXPIREAT: Final = invalid_expire_time(b"pexpireat")
+_EXPIRE_TIME_ERROR: Final = invalid_expire_time(b"expire")
+_PEXPIRE_TIME_ERROR: Final = invalid_expire_time(b"pexpire")
+_EXPIREAT_TIME_ERROR: Final = invalid_expire_time(b"expireat")
+_PEXPIREAT_TIME_ERROR: Final = invalid_expire_time(b"pexpireat")
 
 
 def _parse_conditions(call: Call) -> int:
@@ -66,23 +66,23 @@ def _conditions_allow(conditions: int, old_ms: int, new_ms: int) -> bool:
     return not (conditions & _LT and new_ms >= old_ms)
 
 
-def _expire(call: Call, base_ms: int, unit_ms: int) -> bool:
+def _run_expire_command(call: Call, base_ms: int, unit_ms: int) -> bool:
     """Run EXPIRE or one of its variants. Return False if the time is out of range."""
     conditions = _parse_conditions(call) if call.count > 3 else 0
-    amount = call.integer(2)
+    amount = call.int_arg(2)
     if unit_ms > 1:
-        if not _SECONDS_MIN <= amount <= _SECONDS_MAX:
+        if not _EXPIRE_SECONDS_MIN <= amount <= _EXPIRE_SECONDS_MAX:
             return False
         amount *= unit_ms
     if amount > 0 and amount > INTEGER_MAXIMUM - base_ms:
         return False
     expire_at_ms = amount + base_ms
-    if not call.access(1) or (
+    if not call.access_key(1) or (
         conditions and not _conditions_allow(conditions, call.expire_at_ms(1), expire_at_ms)
     ):
         call.reply_integer(0)
         return True
-    if expire_at_ms <= call.now_ms and call.may_expire():
+    if expire_at_ms <= call.now_ms and call.may_delete_expired_keys():
         call.delete(1, b"del")
         if call.is_lazy_expire():
             call.propagate_as(b"UNLINK", 1)
@@ -90,7 +90,7 @@ def _expire(call: Call, base_ms: int, unit_ms: int) -> bool:
             call.propagate_as(b"DEL", 1)
         call.propagate_arg(call.arg(1))
     else:
-        call.expire_at(1, expire_at_ms, b"expire")
+        call.set_expiry(1, expire_at_ms, b"expire")
         if base_ms or unit_ms > 1:
             call.propagate_as(b"PEXPIREAT", call.count - 1)
             call.propagate_arg(call.arg(1))
@@ -106,8 +106,8 @@ def _expire(call: Call, base_ms: int, unit_ms: int) -> bool:
 @in_core
 def expire(call: Call) -> None:
     """Sets the time until a key expires, in seconds."""
-    if not _expire(call, call.now_ms, 1000):
-        raise _BAD_EXPIRE
+    if not _run_expire_command(call, call.now_ms, 1000):
+        raise _EXPIRE_TIME_ERROR
 
 
 @command("PEXPIRE key milliseconds [NX|XX|GT|LT]", "write fast", UPDATE_KEY)
@@ -115,8 +115,8 @@ def expire(call: Call) -> None:
 @in_core
 def pexpire(call: Call) -> None:
     """Sets the time until a key expires, in milliseconds."""
-    if not _expire(call, call.now_ms, 1):
-        raise _BAD_PEXPIRE
+    if not _run_expire_command(call, call.now_ms, 1):
+        raise _PEXPIRE_TIME_ERROR
 
 
 @command("EXPIREAT key unix-time-seconds [NX|XX|GT|LT]", "write fast", UPDATE_KEY)
@@ -124,8 +124,8 @@ def pexpire(call: Call) -> None:
 @in_core
 def expireat(call: Call) -> None:
     """Sets the expiry time of a key, as Unix time in seconds."""
-    if not _expire(call, 0, 1000):
-        raise _BAD_EXPIREAT
+    if not _run_expire_command(call, 0, 1000):
+        raise _EXPIREAT_TIME_ERROR
 
 
 @command("PEXPIREAT key unix-time-milliseconds [NX|XX|GT|LT]", "write fast", UPDATE_KEY)
@@ -133,16 +133,16 @@ def expireat(call: Call) -> None:
 @in_core
 def pexpireat(call: Call) -> None:
     """Sets the expiry time of a key, as Unix time in milliseconds."""
-    if not _expire(call, 0, 1):
-        raise _BAD_PEXPIREAT
+    if not _run_expire_command(call, 0, 1):
+        raise _PEXPIREAT_TIME_ERROR
 
 
 def _reply_expiry_time(call: Call, base_ms: int, unit_ms: int) -> None:
     """Reply with the expiry time of a key."""
     if not call.lookup_no_touch(1):
-        call.reply_integer(_NO_KEY)
+        call.reply_integer(_TTL_REPLY_NO_KEY)
     elif call.expire_at_ms(1) == NEVER_EXPIRES:
-        call.reply_integer(_NO_TTL)
+        call.reply_integer(_TTL_REPLY_NO_EXPIRY)
     else:
         remaining_ms = max(0, call.expire_at_ms(1) - base_ms)
         # Round the remainder separately, because adding to `remaining_ms` could overflow 64 bits.
@@ -188,7 +188,7 @@ def pexpiretime(call: Call) -> None:
 @in_core
 def persist(call: Call) -> None:
     """Removes the expiry time of a key."""
-    is_volatile = call.access(1) and call.expire_at_ms(1) != NEVER_EXPIRES
+    is_volatile = call.access_key(1) and call.expire_at_ms(1) != NEVER_EXPIRES
     if is_volatile:
-        call.expire_at(1, NEVER_EXPIRES, b"persist")
+        call.set_expiry(1, NEVER_EXPIRES, b"persist")
     call.reply_integer(is_volatile)

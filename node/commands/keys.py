@@ -3,14 +3,14 @@
 from collections.abc import Sequence
 from typing import Final
 
-from ...slots.keyspec import key_range, one_key
+from ...slots.keyspec import key_range_spec, single_key_spec
 from ..core import in_core
 from ..core.call.call import Call, integer_to_slice, parse_int_or_raise, slices_equal
-from ..core.store.keys import pass_key
+from ..core.store.keys import rename_or_copy_key
 from ..data.database import Database
 from ..dispatch.registry import (
-    EDITS_STRING,
-    READ_METADATA_KEY,
+    EDITS_STRING_TRAITS,
+    READ_KEY_WITHOUT_VALUE,
     READ_UPDATE_KEY,
     Trait,
     command_group,
@@ -33,9 +33,9 @@ command = command_group("generic")
 
 _MULTI_KEY_TIPS: Final = "request_policy:multi_shard response_policy:agg_sum"
 _ALL_SHARDS_TIPS: Final = "request_policy:all_shards response_policy:all_succeeded"
-_INT_MIN: Final = -(2**31)
-_INT_MAX: Final = 2**31 - 1
-_ALL_DATABASES: Final = -1
+_INT32_MIN: Final = -(2**31)
+_INT32_MAX: Final = 2**31 - 1
+_ALL_DATABASES_INDEX: Final = -1
 
 
 # --- deleting --------------------------------------------------------------------------------
@@ -44,8 +44,8 @@ _ALL_DATABASES: Final = -1
 @command(
     "DEL key...",
     "write",
-    (key_range(1, "RM", "DELETE"),),
-    traits=(Trait.LINEAR_IN_ARGS, Trait.CHANGES_STRING, Trait.ALWAYS_DELETES),
+    (key_range_spec(1, "RM", "DELETE"),),
+    traits=(Trait.LINEAR_IN_ARGS, Trait.WRITES_TO_SOURCE, Trait.ALWAYS_DELETES_SOURCE_ROW),
 )
 @since("1.0.0", "O(N) in the number of keys", tips=_MULTI_KEY_TIPS)
 @in_core
@@ -65,8 +65,8 @@ def _delete_keys(call: Call) -> None:
 @command(
     "UNLINK key...",
     "write fast",
-    (key_range(1, "RM", "DELETE"),),
-    traits=(Trait.CHANGES_STRING, Trait.ALWAYS_DELETES),
+    (key_range_spec(1, "RM", "DELETE"),),
+    traits=(Trait.WRITES_TO_SOURCE, Trait.ALWAYS_DELETES_SOURCE_ROW),
 )
 @since("4.0.0", "O(1) per key; large values are freed later, bit by bit", tips=_MULTI_KEY_TIPS)
 @in_core
@@ -78,7 +78,7 @@ def unlink(call: Call) -> None:
 # --- inspecting -----------------------------------------------------------------------------------
 
 
-@command("EXISTS key...", "readonly fast", (key_range(1, "RO"),))
+@command("EXISTS key...", "readonly fast", (key_range_spec(1, "RO"),))
 @since("1.0.0", "O(N) in the number of keys", tips=_MULTI_KEY_TIPS)
 @in_core
 def exists(call: Call) -> None:
@@ -90,18 +90,20 @@ def exists(call: Call) -> None:
     call.reply_integer(found)
 
 
-@command("TOUCH key...", "readonly fast", (key_range(1, "RO"),), traits=(Trait.IGNORES_NO_TOUCH,))
+@command(
+    "TOUCH key...", "readonly fast", (key_range_spec(1, "RO"),), traits=(Trait.IGNORES_NO_TOUCH,)
+)
 @since("3.2.1", "O(N) in the number of keys", tips=_MULTI_KEY_TIPS)
 @in_core
 def touch(call: Call) -> None:
     """Updates the access times of keys; returns the number of keys that exist."""
     found = 0
     for index in range(1, call.count):
-        found += call.access(index)
+        found += call.access_key(index)
     call.reply_integer(found)
 
 
-@command("TYPE key", "readonly fast", READ_METADATA_KEY)
+@command("TYPE key", "readonly fast", READ_KEY_WITHOUT_VALUE)
 @since("1.0.0")
 @in_core
 def type_(call: Call) -> None:
@@ -116,18 +118,18 @@ def type_(call: Call) -> None:
 
 
 def _rename(call: Call, may_replace: bool) -> bool:
-    if not call.access(1):
+    if not call.access_key(1):
         raise NO_SUCH_KEY
     if slices_equal(call.arg(1), call.arg(2)):
         return may_replace
-    return pass_key(call, call.client.db, False, may_replace)
+    return rename_or_copy_key(call, call.client.db, False, may_replace)
 
 
 @command(
     "RENAME key newkey:key",
     "write",
-    (one_key(1, "RW", "ACCESS", "DELETE"), one_key(2, "OW", "UPDATE")),
-    traits=EDITS_STRING,
+    (single_key_spec(1, "RW", "ACCESS", "DELETE"), single_key_spec(2, "OW", "UPDATE")),
+    traits=EDITS_STRING_TRAITS,
 )
 @since("1.0.0")
 @in_core
@@ -140,8 +142,8 @@ def rename(call: Call) -> None:
 @command(
     "RENAMENX key newkey:key",
     "write fast",
-    (one_key(1, "RW", "ACCESS", "DELETE"), one_key(2, "OW", "INSERT")),
-    traits=EDITS_STRING,
+    (single_key_spec(1, "RW", "ACCESS", "DELETE"), single_key_spec(2, "OW", "INSERT")),
+    traits=EDITS_STRING_TRAITS,
 )
 @since("1.0.0")
 @in_core
@@ -151,7 +153,7 @@ def renamenx(call: Call) -> None:
 
 
 def _validate_db_index(index: int, count: int) -> int:
-    if not _INT_MIN <= index <= _INT_MAX:
+    if not _INT32_MIN <= index <= _INT32_MAX:
         raise NOT_AN_INT32
     if not 0 <= index < count:
         raise DB_OUT_OF_RANGE
@@ -170,7 +172,7 @@ def move(session: Session, args: list[bytes]) -> bytes:
     """Moves a key to another database, unless it exists there."""
     _, key, number = args
     keyspace = session.context.keyspace
-    if keyspace.clustered and keyspace.database_count == 1:
+    if keyspace.is_cluster_mode and keyspace.database_count == 1:
         raise CommandError(b"ERR MOVE is not allowed in cluster mode")
     source = session.db
     target = keyspace.database(
@@ -178,20 +180,22 @@ def move(session: Session, args: list[bytes]) -> bytes:
     )
     if source is target:
         raise SAME_SOURCE_AND_DESTINATION
-    exists = source.for_write(key) is not None
-    return ONE if exists and source.pass_key(key, target, key, "move", None) else ZERO
+    exists = source.get_for_write(key) is not None
+    return (
+        ONE if exists and source.rename_move_or_copy_key(key, target, key, "move", None) else ZERO
+    )
 
 
-def _copy_db_arg_positions(args: Sequence[bytes]) -> list[int]:
+def _db_option_positions_of_copy(args: Sequence[bytes]) -> list[int]:
     return [index + 1 for index in range(3, len(args) - 1) if args[index].upper() == b"DB"]
 
 
 @command(
     "COPY source:key destination:key [DB destination-db] [REPLACE]",
     "write denyoom",
-    (one_key(1, "RO", "ACCESS"), one_key(2, "OW", "UPDATE")),
-    traits=(Trait.SPANS_DATABASES, Trait.READS_THROUGH, Trait.CHANGES_STRING),
-    databases=_copy_db_arg_positions,
+    (single_key_spec(1, "RO", "ACCESS"), single_key_spec(2, "OW", "UPDATE")),
+    traits=(Trait.SPANS_DATABASES, Trait.LOADS_MISSING_FROM_SOURCE, Trait.WRITES_TO_SOURCE),
+    databases=_db_option_positions_of_copy,
 )
 @since("6.2.0", "O(N) in the number of elements; O(1) for a string")
 @in_core
@@ -206,7 +210,7 @@ def copy(call: Call) -> None:
         elif call.is_option(index, b"DB") and index + 1 < call.count:
             index += 1
             keyspace = call.client.context.keyspace
-            number: int = _validate_db_index(call.integer(index), keyspace.database_count)
+            number: int = _validate_db_index(call.int_arg(index), keyspace.database_count)
             target = keyspace.database(number)
         else:
             raise SYNTAX_ERROR
@@ -214,7 +218,9 @@ def copy(call: Call) -> None:
     if target is call.client.db and slices_equal(call.arg(1), call.arg(2)):
         raise SAME_SOURCE_AND_DESTINATION
     call.treat_as_read()
-    call.reply_integer(1 if call.access(1) and pass_key(call, target, True, replaces) else 0)
+    call.reply_integer(
+        1 if call.access_key(1) and rename_or_copy_key(call, target, True, replaces) else 0
+    )
 
 
 # --- whole databases -------------------------------------------------------------------------
@@ -235,7 +241,7 @@ def _check_flush_mode(args: list[bytes]) -> None:
 
 def _clear_database(session: Session, db: Database) -> None:
     db.effects.dirty += db.key_count()
-    session.context.garbage.take(db.clear())
+    session.context.lazy_free.enqueue_removed_keys(db.clear())
 
 
 @command("FLUSHDB [ASYNC|SYNC]", "write", group="server", categories="keyspace dangerous")
@@ -268,7 +274,7 @@ def flushall(session: Session, args: list[bytes], persistence: Persistence) -> b
     for db in keyspace.existing_databases():
         _clear_database(session, db)
     session.context.compression.discard_dictionary()
-    keyspace.effects.record_flush(_ALL_DATABASES)
+    keyspace.effects.record_flush(_ALL_DATABASES_INDEX)
     keyspace.effects.propagate_instead(session.db.index, args)
     persistence.on_flush_all()
     return OK
@@ -276,7 +282,7 @@ def flushall(session: Session, args: list[bytes], persistence: Persistence) -> b
 
 def _parse_swapdb_index(text: bytes, error_message: bytes) -> int:
     index = parse_integer(text)
-    if index is None or not _INT_MIN <= index <= _INT_MAX:
+    if index is None or not _INT32_MIN <= index <= _INT32_MAX:
         raise CommandError(error_message)
     return index
 
@@ -292,7 +298,7 @@ def _parse_swapdb_index(text: bytes, error_message: bytes) -> int:
 def swapdb(session: Session, args: list[bytes]) -> bytes:
     """Atomically swaps two databases for all clients."""
     keyspace = session.context.keyspace
-    if keyspace.clustered:
+    if keyspace.is_cluster_mode:
         raise CommandError(b"ERR SWAPDB is not allowed in cluster mode")
     first = _parse_swapdb_index(args[1], b"ERR invalid first DB index")
     second = _parse_swapdb_index(args[2], b"ERR invalid second DB index")

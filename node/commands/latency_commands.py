@@ -8,27 +8,27 @@ from ..dispatch.registry import Command, command, since
 from ..dispatch.session import Session
 from ..errors import CommandError, as_c_string
 from ..observe.percentiles import cumulative_histogram
-from ..observe.traffic import all_commands
+from ..observe.traffic import all_commands_and_subcommands
 from ..resp.encoder import integer
-from .containers import declare_container_command
+from .container_commands import declare_container_command
 
-_FLAGS = "admin noscript loading stale"
-_TIPS: Final = "nondeterministic_output request_policy:all_nodes response_policy:special"
+_SUBCOMMAND_FLAGS = "admin noscript loading stale"
+_COMMAND_TIPS: Final = "nondeterministic_output request_policy:all_nodes response_policy:special"
 
 declare_container_command(
     "LATENCY", "Returns information about latency spikes.", "2.8.13", "2.8.13", group="server"
 )
 
 
-@command("LATENCY LATEST", _FLAGS)
-@since("2.8.13", tips=_TIPS)
+@command("LATENCY LATEST", _SUBCOMMAND_FLAGS)
+@since("2.8.13", tips=_COMMAND_TIPS)
 def latency_latest(session: Session, args: list[bytes]) -> bytes:
     """Returns the latest and the longest spike of each event."""
     return session.encoder.encode(session.context.request_stats.latency.latest())
 
 
-@command("LATENCY HISTORY event", _FLAGS)
-@since("2.8.13", tips=_TIPS)
+@command("LATENCY HISTORY event", _SUBCOMMAND_FLAGS)
+@since("2.8.13", tips=_COMMAND_TIPS)
 def latency_history(session: Session, args: list[bytes]) -> bytes:
     """Returns the recorded spikes of an event."""
     return session.encoder.encode(
@@ -36,7 +36,7 @@ def latency_history(session: Session, args: list[bytes]) -> bytes:
     )
 
 
-@command("LATENCY RESET [event...]", _FLAGS)
+@command("LATENCY RESET [event...]", _SUBCOMMAND_FLAGS)
 @since("2.8.13", tips="request_policy:all_nodes response_policy:agg_sum")
 def latency_reset(session: Session, args: list[bytes]) -> bytes:
     """Deletes the spikes of some or all events."""
@@ -44,8 +44,8 @@ def latency_reset(session: Session, args: list[bytes]) -> bytes:
     return integer(session.context.request_stats.latency.reset(events or None))
 
 
-@command("LATENCY GRAPH event", _FLAGS)
-@since("2.8.13", tips=_TIPS)
+@command("LATENCY GRAPH event", _SUBCOMMAND_FLAGS)
+@since("2.8.13", tips=_COMMAND_TIPS)
 def latency_graph(session: Session, args: list[bytes]) -> bytes:
     """Draws the spikes of an event."""
     event = _decode_event_name(args[2])
@@ -67,8 +67,8 @@ def _decode_event_name(name: bytes) -> str:
 # --- advice --------------------------------------------------------------------------------------
 
 
-@command("LATENCY DOCTOR", _FLAGS)
-@since("2.8.13", tips=_TIPS)
+@command("LATENCY DOCTOR", _SUBCOMMAND_FLAGS)
+@since("2.8.13", tips=_COMMAND_TIPS)
 def latency_doctor(session: Session, args: list[bytes]) -> bytes:
     """Explains the spikes, and how to avoid them."""
     monitor = session.context.request_stats.latency
@@ -93,7 +93,7 @@ _NO_SPIKES_MESSAGE: Final = "No latency spikes have been observed since the moni
 def _format_spike_report(found: list[SpikeStats]) -> str:
     lines = ["The following latency spikes were observed:\n\n"]
     for number, spikes in enumerate(found, start=1):
-        period = f", one every {spikes.period_s:.1f} seconds" if spikes.count > 1 else ""
+        period = f", one every {spikes.mean_interval_s:.1f} seconds" if spikes.count > 1 else ""
         lines.append(
             f"{number}. {spikes.event}: {spikes.count} (mean {spikes.mean_ms} ms, deviation "
             f"{spikes.deviation_ms} ms{period}); the all-time maximum is {spikes.highest_ever_ms} "
@@ -107,7 +107,7 @@ def _format_recommendations(session: Session, found: list[SpikeStats]) -> str:
     events = {spikes.event for spikes in found}
     lines = ["\nRecommendations:\n\n"]
     if "command" in events:
-        threshold_us = session.context.request_stats.slow.threshold
+        threshold_us = session.context.request_stats.slow_log.threshold
         monitor_threshold_us = session.context.request_stats.latency.threshold_ms * 1000
         if not 0 <= threshold_us <= monitor_threshold_us:
             lines.append(
@@ -145,8 +145,8 @@ _ADVICE_BY_EVENT: Final = {
 # --- histograms ----------------------------------------------------------------------------------
 
 
-@command("LATENCY HISTOGRAM [command...]", _FLAGS)
-@since("7.0.0", "O(N) in the number of commands shown", tips=_TIPS)
+@command("LATENCY HISTOGRAM [command...]", _SUBCOMMAND_FLAGS)
+@since("7.0.0", "O(N) in the number of commands shown", tips=_COMMAND_TIPS)
 def latency_histogram(session: Session, args: list[bytes], gate: Gate) -> bytes:
     """Returns the latency distribution of each command."""
     shown = {
@@ -154,22 +154,22 @@ def latency_histogram(session: Session, args: list[bytes], gate: Gate) -> bytes:
             "calls": sum(tracked_command.statistics.histogram),
             "histogram_usec": dict(cumulative_histogram(tracked_command.statistics.histogram)),
         }
-        for tracked_command in _requested_commands(session, args[2:], gate)
+        for tracked_command in _commands_for_histogram(session, args[2:], gate)
         if any(tracked_command.statistics.histogram)
     }
     return session.encoder.encode(shown)
 
 
-def _requested_commands(session: Session, names: list[bytes], gate: Gate) -> list[Command]:
+def _commands_for_histogram(session: Session, names: list[bytes], gate: Gate) -> list[Command]:
     """Return the named commands and their subcommands, or all commands if none is named."""
     if not session.context.config.latency_tracking:
         return []
     if not names:
-        return all_commands(gate)
+        return all_commands_and_subcommands(gate)
     found: list[Command] = []
     for name in names:
         parent_name, _, child_name = name.partition(b"|")
-        parent = gate.find(parent_name)
+        parent = gate.find_command(parent_name)
         if parent is None:
             continue
         if not child_name:

@@ -2,14 +2,14 @@
 
 from typing import Final
 
-from ...slots.keyspec import one_key
+from ...slots.keyspec import single_key_spec
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..errors import SYNTAX_ERROR
 from ..features.blocking import BlockedClients, parse_milliseconds_timeout
 from ..features.leases import Leases
 from ..resp.encoder import ONE, ZERO, array, bulk, integer
-from .containers import declare_container_command
+from .container_commands import declare_container_command
 from .strings import parse_expiry_ms
 
 _SINCE_VERSION: Final = "0.1.0"
@@ -19,7 +19,9 @@ declare_container_command(
 )
 
 
-@command("LEASE GET key [BLOCK milliseconds]", "readonly blocking", (one_key(2, "RO", "ACCESS"),))
+@command(
+    "LEASE GET key [BLOCK milliseconds]", "readonly blocking", (single_key_spec(2, "RO", "ACCESS"),)
+)
 @since(_SINCE_VERSION)
 def lease_get(
     session: Session, args: list[bytes], leases: Leases, blocked: BlockedClients
@@ -30,11 +32,11 @@ def lease_get(
     waits while the key is missing and another client is loading it.
     """
     key, db_and_key = args[2], (session.db.index, args[2])
-    is_hot = leases.is_hot(db_and_key)
+    is_hot = leases.count_read_and_check_hot(db_and_key)
 
     def reply() -> bytes:
         db, null = session.db, session.encoder.null
-        value, lease = db.string(key), leases.find(db_and_key)
+        value, lease = db.get_string(key), leases.find(db_and_key)
         expire_at_ms = db.expiry(key)
         ttl_ms = -1 if expire_at_ms is None else max(0, expire_at_ms - session.context.clock.now_ms)
         return array(
@@ -56,7 +58,7 @@ def lease_get(
     timeout_ms = parse_milliseconds_timeout(args[4], session.context.clock.now_ms)
     if not is_loading():
         return reply()
-    return blocked.wait(
+    return blocked.block_on_keys(
         session,
         [key],
         timeout_ms,
@@ -70,7 +72,7 @@ def lease_get(
 @command(
     "LEASE TAKE key token milliseconds [beginning]",
     "write denyoom fast",
-    (one_key(2, "RO", "ACCESS"),),
+    (single_key_spec(2, "RO", "ACCESS"),),
 )
 @since(_SINCE_VERSION)
 def lease_take(session: Session, args: list[bytes], leases: Leases) -> bytes:
@@ -81,32 +83,34 @@ def lease_take(session: Session, args: list[bytes], leases: Leases) -> bytes:
     lease_ttl_ms = _parse_lease_ttl_ms(session, args[4])
     value = db.string_for_write(key)
     is_unchanged = value is None if len(args) == 5 else bool(value and value.startswith(args[5]))
-    if not is_unchanged or not leases.take(session, (db.index, key), args[3], lease_ttl_ms):
+    if not is_unchanged or not leases.acquire(session, (db.index, key), args[3], lease_ttl_ms):
         return ZERO
     return ONE
 
 
-@command("LEASE KEEP key token milliseconds", "write fast", (one_key(2, "RO", "ACCESS"),))
+@command("LEASE KEEP key token milliseconds", "write fast", (single_key_spec(2, "RO", "ACCESS"),))
 @since(_SINCE_VERSION)
 def lease_keep(session: Session, args: list[bytes], leases: Leases) -> bytes:
     """Renews a lease; returns 0 if it is no longer held."""
     lease_ttl_ms = _parse_lease_ttl_ms(session, args[4])
-    return ONE if leases.keep((session.db.index, args[2]), args[3], lease_ttl_ms) else ZERO
+    return ONE if leases.renew((session.db.index, args[2]), args[3], lease_ttl_ms) else ZERO
 
 
 @command(
-    "LEASE FILL key token value milliseconds", "write denyoom fast", (one_key(2, "OW", "UPDATE"),)
+    "LEASE FILL key token value milliseconds",
+    "write denyoom fast",
+    (single_key_spec(2, "OW", "UPDATE"),),
 )
 @since(_SINCE_VERSION)
 def lease_fill(session: Session, args: list[bytes], leases: Leases) -> bytes:
     """Stores a value with a time to live; returns 0 if the lease is no longer held."""
     db, key, value = session.db, args[2], args[4]
     expire_at_ms = parse_expiry_ms(args[5], b"PX", session.context.clock.now_ms, b"lease|fill")
-    if not leases.give_back((db.index, key), args[3]):
+    if not leases.release((db.index, key), args[3]):
         return ZERO
     db.set(key, value)
     db.expire_at(key, expire_at_ms)
-    db.changed(key, "$", b"set")
+    db.record_change(key, "$", b"set")
     db.effects.propagate_instead(db.index, (b"SET", key, value, b"PXAT", b"%d" % expire_at_ms))
     return ONE
 

@@ -7,9 +7,9 @@ BLPOP, BRPOP and BLMPOP (and also LMPOP) as LPOP or RPOP, and BLMOVE as LMOVE.
 
 from typing import Final
 
-from ...slots.keyspec import key_range, keynum, one_key
+from ...slots.keyspec import key_range_spec, keynum_spec, single_key_spec
 from ..core import ListValue, in_core
-from ..core.call.call import Call, size_of
+from ..core.call.call import Call, slice_length
 from ..core.types.lists import list_at
 from ..dispatch.registry import READ_DELETE_KEY, command_group, since
 from ..dispatch.session import Session
@@ -26,8 +26,11 @@ from .blocking_pops import run_or_block
 
 command = command_group("list")
 
-_BLOCKING_POP_KEY_SPECS: Final = (key_range(1, "RW", "ACCESS", "DELETE", last=-2),)
-_MOVE_KEY_SPECS: Final = (one_key(1, "RW", "ACCESS", "DELETE"), one_key(2, "RW", "INSERT"))
+_BLOCKING_POP_KEY_SPECS: Final = (key_range_spec(1, "RW", "ACCESS", "DELETE", last=-2),)
+_MOVE_KEY_SPECS: Final = (
+    single_key_spec(1, "RW", "ACCESS", "DELETE"),
+    single_key_spec(2, "RW", "INSERT"),
+)
 _DIRECTIONS_SYNTAX: Final = "wherefrom:oneof(LEFT|RIGHT) whereto:oneof(LEFT|RIGHT)"
 _MOVE_COUNT_SYNTAX: Final = (
     "[how-many:block((COUNT count|EXACTLY exactly:integer) ordering:oneof(OBO|BULK))]"
@@ -70,7 +73,7 @@ def rpop(call: Call) -> None:
 
 def _pop(call: Call, at_head: bool) -> None:
     has_count = call.count > 2
-    count = call.non_negative_integer(2) if has_count else 1
+    count = call.non_negative_int_arg(2) if has_count else 1
     if count < 0:
         raise MUST_BE_POSITIVE
     value = list_at(call, 1)
@@ -89,8 +92,8 @@ def _pop(call: Call, at_head: bool) -> None:
 
 def _pop_one(call: Call, value: ListValue, at_head: bool) -> None:
     call.reply_bulk(value.at(0 if at_head else value.size - 1))
-    value.drop(at_head)
-    call.changed(value, b"lpop" if at_head else b"rpop", 1)
+    value.remove_head_or_tail(at_head)
+    call.record_change(value, b"lpop" if at_head else b"rpop", 1)
 
 
 def _pop_several(call: Call, value: ListValue, count: int, at_head: bool) -> None:
@@ -99,7 +102,7 @@ def _pop_several(call: Call, value: ListValue, count: int, at_head: bool) -> Non
     for index in range(count):
         call.reply_bulk(value.at(index if at_head else size - 1 - index))
     value.trim(count if at_head else 0, size if at_head else size - count)
-    call.changed(value, b"lpop" if at_head else b"rpop", count)
+    call.record_change(value, b"lpop" if at_head else b"rpop", count)
 
 
 def _pop_from_first_nonempty(
@@ -129,7 +132,7 @@ def _pop_from_first_nonempty(
 
 def _run_lmpop(call: Call, position: int) -> bool:
     """Read `numkeys key... end [COUNT count]`, and pop from the first list that exists."""
-    key_count = call.non_negative_integer(position)
+    key_count = call.non_negative_int_arg(position)
     if key_count < 1:
         raise NUMKEYS_NOT_POSITIVE
     if key_count >= call.count - position - 1:
@@ -140,7 +143,7 @@ def _run_lmpop(call: Call, position: int) -> bool:
     if call.count > end + 1:
         if not call.is_option(end + 1, b"COUNT") or call.count == end + 2:
             raise SYNTAX_ERROR
-        count = call.non_negative_integer(end + 2)
+        count = call.non_negative_int_arg(end + 2)
         if count < 1:
             raise COUNT_NOT_POSITIVE
         if call.count > end + 3:
@@ -153,7 +156,7 @@ def _run_lmpop(call: Call, position: int) -> bool:
 @command(
     "LMPOP numkeys key... where:oneof(LEFT|RIGHT) [COUNT count]",
     "write",
-    (keynum(1, "RW", "ACCESS", "DELETE"),),
+    (keynum_spec(1, "RW", "ACCESS", "DELETE"),),
 )
 @since("7.0.0", "O(N+M) in the number of keys and of elements returned")
 @in_core
@@ -175,20 +178,22 @@ def _move_one_element(call: Call, from_left: bool, to_left: bool) -> bool:
     element = source.at(0 if from_left else source.size - 1)
     call.reply_bulk(element)
     if source is not target:
-        target.expect(size_of(element), 1)
+        target.prepare_encoding(slice_length(element), 1)
     target.push(element, to_left)
-    source.drop(from_left)
+    source.remove_head_or_tail(from_left)
     # This affects two lists, but counts as one change.
-    _record_move(call, source, target, from_left, to_left, 1)
+    _record_move_changes(call, source, target, from_left, to_left, 1)
     return True
 
 
-def _record_move(
+def _record_move_changes(
     call: Call, source: ListValue, target: ListValue, from_left: bool, to_left: bool, count: int
 ) -> None:
     is_same = source is target
-    call.changed(target, b"lpush" if to_left else b"rpush", 0)
-    call.changed(list_at(call, 1) if is_same else source, b"lpop" if from_left else b"rpop", count)
+    call.record_change(target, b"lpush" if to_left else b"rpush", 0)
+    call.record_change(
+        list_at(call, 1) if is_same else source, b"lpop" if from_left else b"rpop", count
+    )
 
 
 @command(f"LMOVE source:key destination:key {_DIRECTIONS_SYNTAX}", "write denyoom", _MOVE_KEY_SPECS)
@@ -228,7 +233,7 @@ def _run_lmovem(call: Call, options_index: int) -> bool:
         keeps_order = call.is_option(options_index + 2, b"BULK")
         if not keeps_order and not call.is_option(options_index + 2, b"OBO"):
             raise SYNTAX_ERROR
-        count = call.non_negative_integer(options_index + 1)
+        count = call.non_negative_int_arg(options_index + 1)
         if count < 1:
             raise COUNT_NOT_POSITIVE
     if options_index == 6 and not _is_fast_path_timeout(call, 5):
@@ -257,13 +262,13 @@ def _move_elements(
     is_backwards = from_left == (keeps_order and from_left == to_left)
     size = 0
     for index in range(first, first + count):
-        size += size_of(source.at(index))
-    target.expect(size, count)
+        size += slice_length(source.at(index))
+    target.prepare_encoding(size, count)
     for number in range(count):
         index = first + count - 1 - number if is_backwards else first + number
         target.push(source.at(index + number * shift), to_left)
     for _ in range(count):
-        source.erase(first + count * shift)
+        source.remove_at(first + count * shift)
     # Replicate the move as a pop and a push, which all versions support.
     call.propagate_as(b"LPOP" if from_left else b"RPOP", 2)
     call.propagate_arg(call.arg(1))
@@ -275,7 +280,7 @@ def _move_elements(
     for number in range(count):
         call.reply_bulk(target.at(first + number))
         call.propagate_arg(target.at(count - 1 - number if to_left else first + number))
-    _record_move(call, source, target, from_left, to_left, count)
+    _record_move_changes(call, source, target, from_left, to_left, count)
 
 
 @command(
@@ -299,7 +304,7 @@ def lmovem(call: Call) -> None:
 
 
 def _is_fast_path_timeout(call: Call, index: int) -> bool:
-    return 0 <= call.integer(index) <= _FAST_PATH_TIMEOUT_MAX_S
+    return 0 <= call.int_arg(index) <= _FAST_PATH_TIMEOUT_MAX_S
 
 
 @in_core
@@ -340,7 +345,7 @@ def _blmpop_fast_path(call: Call) -> None:
 @command(
     "BLMPOP timeout numkeys key... where:oneof(LEFT|RIGHT) [COUNT count]",
     "write blocking",
-    (keynum(2, "RW", "ACCESS", "DELETE"),),
+    (keynum_spec(2, "RW", "ACCESS", "DELETE"),),
     at_once=_blmpop_fast_path,
 )
 @since("7.0.0", "O(N+M) in the number of keys and of elements returned")

@@ -3,13 +3,13 @@
 from typing import Final
 
 from ..core import ListValue, in_core
-from ..core.call.call import Call, size_of
+from ..core.call.call import Call, slice_length
 from ..core.types.lists import list_at
 from ..dispatch.registry import (
     DELETE_KEY,
     INSERT_KEY,
     READ_KEY,
-    READ_METADATA_KEY,
+    READ_KEY_WITHOUT_VALUE,
     UPDATE_KEY,
     command_group,
     since,
@@ -19,7 +19,7 @@ from .arguments import parse_signed_count
 
 command = command_group("list")
 
-_UNLIMITED: Final = 1 << 62
+_UNLIMITED_COUNT: Final = 1 << 62
 _RANK_IS_ZERO: Final = CommandError(
     b"ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... "
     b"or use negative to start from the end of the list"
@@ -34,12 +34,12 @@ _NEGATIVE_MAXLEN: Final = CommandError(b"ERR MAXLEN can't be negative")
 def _push(call: Call, value: ListValue, at_head: bool) -> None:
     size = 0
     for index in range(2, call.count):
-        size += size_of(call.arg(index))
-    value.expect(size, call.count - 2)
+        size += slice_length(call.arg(index))
+    value.prepare_encoding(size, call.count - 2)
     for index in range(2, call.count):
         value.push(call.arg(index), at_head)
     call.reply_integer(value.size)
-    call.changed(value, b"lpush" if at_head else b"rpush", call.count - 2)
+    call.record_change(value, b"lpush" if at_head else b"rpush", call.count - 2)
 
 
 def _push_if_exists(call: Call, at_head: bool) -> None:
@@ -98,16 +98,16 @@ def linsert(call: Call) -> None:
     if index < 0:
         call.reply_integer(-1)
         return
-    value.expect(size_of(call.arg(4)), 1)
+    value.prepare_encoding(slice_length(call.arg(4)), 1)
     value.insert(index + 1 if is_after else index, call.arg(4))
     call.reply_integer(value.size)
-    call.changed(value, b"linsert", 1)
+    call.record_change(value, b"linsert", 1)
 
 
 # --- reading -------------------------------------------------------------------------------------
 
 
-@command("LLEN key", "readonly fast", READ_METADATA_KEY)
+@command("LLEN key", "readonly fast", READ_KEY_WITHOUT_VALUE)
 @since("1.0.0")
 @in_core
 def llen(call: Call) -> None:
@@ -124,7 +124,7 @@ def lindex(call: Call) -> None:
     if not value.size:
         call.reply_null()
         return
-    index = call.integer(2)
+    index = call.int_arg(2)
     if index < 0:
         index += value.size
     if 0 <= index < value.size:
@@ -148,7 +148,7 @@ def _normalize_range_stop(last: int, size: int) -> int:
 @in_core
 def lrange(call: Call) -> None:
     """Returns the elements in a range of indexes."""
-    first, last = call.integer(2), call.integer(3)
+    first, last = call.int_arg(2), call.int_arg(3)
     value = list_at(call, 1)
     start, stop = _normalize_range_start(first, value.size), _normalize_range_stop(last, value.size)
     call.reply_array(max(stop - start, 0))
@@ -176,31 +176,31 @@ def lpos(call: Call) -> None:
             if not rank:
                 raise _RANK_IS_ZERO
         elif call.is_option(index, b"COUNT"):
-            max_matches = call.non_negative_integer(index + 1)
+            max_matches = call.non_negative_int_arg(index + 1)
             if max_matches < 0:
                 raise _NEGATIVE_COUNT
         elif call.is_option(index, b"MAXLEN"):
-            max_comparisons = call.non_negative_integer(index + 1)
+            max_comparisons = call.non_negative_int_arg(index + 1)
             if max_comparisons < 0:
                 raise _NEGATIVE_MAXLEN
         else:
             raise SYNTAX_ERROR
     value = list_at(call, 1)
-    reply_position = call.position()
-    found = _reply_positions(
+    reply_position = call.reply_position()
+    found = _reply_lpos_matches(
         call,
         value,
         rank,
-        1 if max_matches < 0 else max_matches or _UNLIMITED,
-        max_comparisons or _UNLIMITED,
+        1 if max_matches < 0 else max_matches or _UNLIMITED_COUNT,
+        max_comparisons or _UNLIMITED_COUNT,
     )
     if max_matches >= 0:
-        call.wrap_array(reply_position, found)
+        call.wrap_replies_in_array(reply_position, found)
     elif not found:
         call.reply_null()
 
 
-def _reply_positions(
+def _reply_lpos_matches(
     call: Call, value: ListValue, rank: int, max_matches: int, max_comparisons: int
 ) -> int:
     """Reply with the indexes of matches, starting at match `rank`, and return their count."""
@@ -235,15 +235,15 @@ def lset(call: Call) -> None:
     value = list_at(call, 1)
     if not value.size:
         raise NO_SUCH_KEY
-    index = call.integer(2)
+    index = call.int_arg(2)
     if index < 0:
         index += value.size
     if not 0 <= index < value.size:
         raise INDEX_OUT_OF_RANGE
-    value.expect(size_of(call.arg(3)), 1)
-    value.put(index, call.arg(3))
+    value.prepare_encoding(slice_length(call.arg(3)), 1)
+    value.set_at(index, call.arg(3))
     call.reply_ok()
-    call.changed(value, b"lset", 1)
+    call.record_change(value, b"lset", 1)
 
 
 @command("LREM key count element", "write", DELETE_KEY)
@@ -254,20 +254,20 @@ def lrem(call: Call) -> None:
     count = parse_signed_count(call, 2)
     value = list_at(call, 1)
     is_reversed = count < 0
-    max_matches = abs(count) or _UNLIMITED
+    max_matches = abs(count) or _UNLIMITED_COUNT
     index = value.size - 1 if is_reversed else 0
     removed = 0
     while removed < max_matches:
         index = value.find(call.arg(3), index, value.size, is_reversed)
         if index < 0:
             break
-        value.erase(index)
+        value.remove_at(index)
         removed += 1
         if is_reversed:
             index -= 1
     call.reply_integer(removed)
     if removed:
-        call.changed(value, b"lrem", removed)
+        call.record_change(value, b"lrem", removed)
 
 
 @command("LTRIM key start stop", "write", DELETE_KEY)
@@ -275,7 +275,7 @@ def lrem(call: Call) -> None:
 @in_core
 def ltrim(call: Call) -> None:
     """Removes all elements outside of a range of indexes."""
-    first, last = call.integer(2), call.integer(3)
+    first, last = call.int_arg(2), call.int_arg(3)
     value = list_at(call, 1)
     call.reply_ok()
     size = value.size
@@ -283,4 +283,4 @@ def ltrim(call: Call) -> None:
         return
     value.trim(_normalize_range_start(first, size), _normalize_range_stop(last, size))
     # Emit the event even if nothing was removed.
-    call.changed(value, b"ltrim", size - value.size)
+    call.record_change(value, b"ltrim", size - value.size)

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from ...slots.keyspec import FindRange, keyword_keys, one_key, with_custom_finder
+from ...slots.keyspec import FindRange, keyword_key_spec, single_key_spec, with_custom_finder
 from ..dispatch.registry import Trait, command, since
 from ..dispatch.session import Session
 from ..errors import NOT_AN_INTEGER, SYNTAX_ERROR, CommandError
@@ -11,7 +11,7 @@ from ..migration.transfers import KeyTransfer, KeyTransfers
 from ..resp.encoder import simple_string
 from ..values.numbers import parse_integer
 
-_KEY_INDEX: Final = 3
+_KEY_ARG_INDEX: Final = 3
 _FIRST_OPTION_INDEX: Final = 6
 _DEFAULT_TIMEOUT_MS: Final = 1000
 _NOKEY_REPLY: Final = simple_string(b"NOKEY")
@@ -24,12 +24,12 @@ _AUTH_OPTION_ARG_COUNTS: Final = {b"AUTH": 1, b"AUTH2": 2}
 
 def _single_key_position(args: Sequence[bytes]) -> Sequence[int]:
     """Return the position of the single key, or nothing if the KEYS option is used."""
-    return () if _keys_option_positions(args) else (_KEY_INDEX,)
+    return () if _keys_option_positions(args) else (_KEY_ARG_INDEX,)
 
 
 def _keys_option_positions(args: Sequence[bytes]) -> Sequence[int]:
     """Return the positions of the keys after KEYS, which requires an empty key argument."""
-    if args[_KEY_INDEX]:
+    if args[_KEY_ARG_INDEX]:
         return ()
     index = _FIRST_OPTION_INDEX
     while index < len(args):
@@ -45,9 +45,13 @@ def _keys_option_positions(args: Sequence[bytes]) -> Sequence[int]:
     "[REPLACE] [AUTH password|AUTH2 (username password)] [KEYS key...]",
     "write",
     (
-        with_custom_finder(one_key(_KEY_INDEX, "RW", "ACCESS", "DELETE"), _single_key_position),
         with_custom_finder(
-            keyword_keys("KEYS", -2, FindRange(-1, 1, 0), "RW", "ACCESS", "DELETE", "INCOMPLETE"),
+            single_key_spec(_KEY_ARG_INDEX, "RW", "ACCESS", "DELETE"), _single_key_position
+        ),
+        with_custom_finder(
+            keyword_key_spec(
+                "KEYS", -2, FindRange(-1, 1, 0), "RW", "ACCESS", "DELETE", "INCOMPLETE"
+            ),
             _keys_option_positions,
         ),
     ),
@@ -60,7 +64,7 @@ def migrate(session: Session, args: list[bytes], transfers: KeyTransfers) -> byt
     """Moves keys to another server atomically."""
     is_copy = replaces = False
     login: tuple[bytes, ...] = ()
-    keys = args[_KEY_INDEX : _KEY_INDEX + 1]
+    keys = args[_KEY_ARG_INDEX : _KEY_ARG_INDEX + 1]
     index = _FIRST_OPTION_INDEX
     while index < len(args):
         option = args[index].upper()
@@ -75,7 +79,7 @@ def migrate(session: Session, args: list[bytes], transfers: KeyTransfers) -> byt
             if len(login) < _AUTH_OPTION_ARG_COUNTS[option]:
                 raise SYNTAX_ERROR
         elif option == b"KEYS":
-            if args[_KEY_INDEX]:
+            if args[_KEY_ARG_INDEX]:
                 raise _KEY_AND_KEYS_CONFLICT
             keys = args[index:]
             break
@@ -91,15 +95,15 @@ def migrate(session: Session, args: list[bytes], transfers: KeyTransfers) -> byt
     transfer = KeyTransfer(
         host=args[1].decode("latin-1"),
         port=_parse_port(args[2]),
-        database=database,
+        target_db_index=database,
         timeout_ms=timeout_ms if timeout_ms > 0 else _DEFAULT_TIMEOUT_MS,
         keys=present,
-        source=db,
+        source_db=db,
         is_copy=is_copy,
-        replaces=replaces,
-        login=login,
+        replaces_existing=replaces,
+        auth_args=login,
     )
-    return transfers.begin(session, transfer)
+    return transfers.start_offset(session, transfer)
 
 
 def _parse_port(text: bytes) -> int:

@@ -2,18 +2,18 @@
 
 from typing import Final
 
-from ...slots.keyspec import one_key
-from ..core import FREQUENCY, LFU_START, in_core
+from ...slots.keyspec import single_key_spec
+from ..core import LFU_COUNTER_INITIAL, TRACK_FREQUENCY, in_core
 from ..core.call.call import Call
-from ..core.store.keys import lookup_and_count, reply_encoding
+from ..core.store.keys import lookup_counting_hit_or_miss, reply_encoding
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..errors import CommandError
 from ..features.eviction import Eviction
 from ..resp.encoder import ONE, integer
-from .containers import declare_container_command
+from .container_commands import declare_container_command
 
-_KEY_SPECS: Final = (one_key(2, "RO"),)
+_KEY_SPECS: Final = (single_key_spec(2, "RO"),)
 _IDLE_TIME_NOT_TRACKED: Final = CommandError(
     b"ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when "
     b"switching between policies at runtime LRU and LFU data will take some time to adjust.",
@@ -41,13 +41,13 @@ def object_encoding(call: Call) -> None:
 def object_freq(session: Session, args: list[bytes], memory: Eviction) -> bytes:
     """Returns the access frequency counter of a key; requires an LFU or adaptive policy."""
     key = args[2]
-    if lookup_and_count(session.db, key) is None:
+    if lookup_counting_hit_or_miss(session.db, key) is None:
         return session.encoder.null
-    if memory.policy.access_metric != FREQUENCY:
+    if memory.policy.access_metric != TRACK_FREQUENCY:
         raise _FREQUENCY_NOT_TRACKED
-    # The adaptive policy's count is offset by LFU_START so that files can store it as an LFU
-    # counter.
-    return integer(session.db.frequency(key) - LFU_START * memory.policy.is_adaptive)
+    # The adaptive policy's count is offset by LFU_COUNTER_INITIAL so that files can store it as an
+    # LFU counter.
+    return integer(session.db.frequency(key) - LFU_COUNTER_INITIAL * memory.policy.is_adaptive)
 
 
 @command("OBJECT IDLETIME key", "readonly", _KEY_SPECS)
@@ -55,9 +55,9 @@ def object_freq(session: Session, args: list[bytes], memory: Eviction) -> bytes:
 def object_idletime(session: Session, args: list[bytes], memory: Eviction) -> bytes:
     """Returns the seconds since the last access to a key."""
     key = args[2]
-    if lookup_and_count(session.db, key) is None:
+    if lookup_counting_hit_or_miss(session.db, key) is None:
         return session.encoder.null
-    if memory.policy.access_metric == FREQUENCY:
+    if memory.policy.access_metric == TRACK_FREQUENCY:
         raise _IDLE_TIME_NOT_TRACKED
     return integer(session.db.idle_s(key))
 
@@ -66,4 +66,4 @@ def object_idletime(session: Session, args: list[bytes], memory: Eviction) -> by
 @since("2.2.3", tips="nondeterministic_output")
 def object_refcount(session: Session, args: list[bytes]) -> bytes:
     """Returns the reference count of a value."""
-    return session.encoder.null if lookup_and_count(session.db, args[2]) is None else ONE
+    return session.encoder.null if lookup_counting_hit_or_miss(session.db, args[2]) is None else ONE

@@ -10,7 +10,7 @@ from ..resp.encoder import OK, integer, simple_string
 
 command = command_group("server")
 
-_NOTHING_TO_CANCEL: Final = CommandError(
+_NO_BGSAVE_TO_CANCEL_ERROR: Final = CommandError(
     b"ERR Background saving is currently not in progress or scheduled"
 )
 _SAVE_IN_PROGRESS: Final = CommandError(b"ERR Background save already in progress")
@@ -53,7 +53,7 @@ def background_save(session: Session, args: list[bytes], persistence: Persistenc
     state = persistence
     if state.is_saving:
         raise _SAVE_IN_PROGRESS
-    if state.run is not None or not session.may_block:
+    if state.background_save is not None or not session.may_block:
         if not may_schedule and session.may_block:
             raise _OTHER_CHILD_ACTIVE
         state.snapshots.schedule()
@@ -64,13 +64,17 @@ def background_save(session: Session, args: list[bytes], persistence: Persistenc
 
 
 def _cancel_background_save(state: Persistence) -> bytes:
-    if state.is_saving and state.run is not None and not state.run.is_for_replicas:
+    if (
+        state.is_saving
+        and state.background_save is not None
+        and not state.background_save.is_for_replicas
+    ):
         state.files.stop_saving()
         return simple_string(b"Background saving cancelled")
     if state.snapshots.is_scheduled:
         state.snapshots.schedule(False)
         return simple_string(b"Scheduled background saving cancelled")
-    raise _NOTHING_TO_CANCEL
+    raise _NO_BGSAVE_TO_CANCEL_ERROR
 
 
 @command("BGREWRITEAOF", "admin noscript no_async_loading")
@@ -80,7 +84,7 @@ def rewrite_aof(session: Session, args: list[bytes], persistence: Persistence) -
     state = persistence
     if state.is_rewriting:
         raise _REWRITE_IN_PROGRESS
-    if state.run is not None or not session.may_block:
+    if state.background_save is not None or not session.may_block:
         state.rewrite_stats.schedule()
         # A manual request bypasses the backoff after failed rewrites.
         state.rewrite_stats.reset_failures()
@@ -110,7 +114,7 @@ def debug_reload(session: Session, args: list[bytes], persistence: Persistence) 
     state = persistence
     session.db.effects.propagate_instead(session.db.index)
     flush, save_before = b"NOFLUSH" not in options, b"NOSAVE" not in options
-    if not state.files.reload(flush, save_before, b"MERGE" in options):
+    if not state.files.reload_snapshot(flush, save_before, b"MERGE" in options):
         raise CommandError(b"ERR Error trying to load the RDB dump, check server logs.")
     session.context.log.warning("DB reloaded by DEBUG RELOAD")
     return OK

@@ -28,7 +28,7 @@ def _map_sample(encoder: Resp2) -> bytes:
     return encoder.map_header(3) + b"".join(pairs)
 
 
-_SAMPLES: Final[dict[bytes, Callable[[Resp2], bytes]]] = {
+_SAMPLE_ENCODERS_BY_TYPE: Final[dict[bytes, Callable[[Resp2], bytes]]] = {
     b"string": lambda encoder: bulk(b"Hello World"),
     b"integer": lambda encoder: integer(12345),
     b"double": lambda encoder: encoder.double(3.141),
@@ -46,9 +46,9 @@ _SAMPLES: Final[dict[bytes, Callable[[Resp2], bytes]]] = {
 
 
 def protocol_sample(encoder: Resp2, kind: bytes) -> bytes:
-    sample = _SAMPLES.get(kind.lower())
+    sample = _SAMPLE_ENCODERS_BY_TYPE.get(kind.lower())
     if sample is None:
-        names = b"|".join(_SAMPLES)
+        names = b"|".join(_SAMPLE_ENCODERS_BY_TYPE)
         raise CommandError(
             b"ERR Wrong protocol type name. Please use one of the following: " + names
         )

@@ -8,9 +8,9 @@ both are propagated to replicas like writes.
 from collections.abc import Sized
 
 from ...gossip.commands import PublishToNodes
-from ...slots.keyspec import key_range, one_key
+from ...slots.keyspec import key_range_spec, single_key_spec
 from ..cluster.cluster import Cluster
-from ..core import Channels, in_core, publish_message
+from ..core import Subscriptions, in_core, publish_message
 from ..core.call.call import Call, slice_to_bytes
 from ..dispatch.clients import NoReply
 from ..dispatch.parts import NodeParts
@@ -20,7 +20,7 @@ from ..errors import CommandError, subcommand_syntax_error
 from ..features.pubsub import PubSub, SubscriberTable
 from ..resp.encoder import bulk_array, integer
 from ..values.glob import compile_glob
-from .containers import declare_container_command
+from .container_commands import declare_container_command
 
 command = command_group("pubsub")
 
@@ -28,7 +28,7 @@ _SUBSCRIBE_FLAGS = "pubsub noscript loading stale"
 _INTROSPECTION_FLAGS = "pubsub loading stale"
 
 
-def _deliver_confirmations(session: Session, confirmations: bytes) -> bytes:
+def _deliver_subscribe_replies(session: Session, confirmations: bytes) -> bytes:
     """Deliver subscription confirmations even if CLIENT REPLY is off.
 
     Confirmations are push messages rather than replies, so they are never suppressed.
@@ -39,7 +39,7 @@ def _deliver_confirmations(session: Session, confirmations: bytes) -> bytes:
     return b""
 
 
-def _reject_if_blocking_denied(session: Session, name: bytes, *, also_in_transaction: bool) -> None:
+def _reject_in_script_or_multi(session: Session, name: bytes, *, also_in_transaction: bool) -> None:
     """Reject subscribing from a script or, if `also_in_transaction` is true, from a transaction.
 
     For backward compatibility, SUBSCRIBE and PSUBSCRIBE are allowed in transactions.
@@ -56,15 +56,17 @@ def _reject_if_blocking_denied(session: Session, name: bytes, *, also_in_transac
 @since("2.0.0", "O(N) in the number of channels")
 def subscribe(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
     """Subscribes to channels."""
-    _reject_if_blocking_denied(session, b"SUBSCRIBE", also_in_transaction=False)
-    return _deliver_confirmations(session, pubsub.subscribe(session, pubsub.channels, args[1:]))
+    _reject_in_script_or_multi(session, b"SUBSCRIBE", also_in_transaction=False)
+    return _deliver_subscribe_replies(session, pubsub.subscribe(session, pubsub.channels, args[1:]))
 
 
 @command("UNSUBSCRIBE [channel...]", _SUBSCRIBE_FLAGS, traits=(Trait.ALLOWED_WHILE_SUBSCRIBED,))
 @since("2.0.0", "O(N) in the number of channels")
 def unsubscribe(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
     """Unsubscribes from these channels, or from all."""
-    return _deliver_confirmations(session, pubsub.unsubscribe(session, pubsub.channels, args[1:]))
+    return _deliver_subscribe_replies(
+        session, pubsub.unsubscribe(session, pubsub.channels, args[1:])
+    )
 
 
 @command(
@@ -75,28 +77,30 @@ def unsubscribe(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
 @since("2.0.0", "O(N) in the number of patterns")
 def psubscribe(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
     """Subscribes to all channels that match the patterns."""
-    _reject_if_blocking_denied(session, b"PSUBSCRIBE", also_in_transaction=False)
-    return _deliver_confirmations(session, pubsub.subscribe(session, pubsub.patterns, args[1:]))
+    _reject_in_script_or_multi(session, b"PSUBSCRIBE", also_in_transaction=False)
+    return _deliver_subscribe_replies(session, pubsub.subscribe(session, pubsub.patterns, args[1:]))
 
 
 @command("PUNSUBSCRIBE [pattern...]", _SUBSCRIBE_FLAGS, traits=(Trait.ALLOWED_WHILE_SUBSCRIBED,))
 @since("2.0.0", "O(N) in the number of patterns")
 def punsubscribe(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
     """Unsubscribes from these patterns, or from all."""
-    return _deliver_confirmations(session, pubsub.unsubscribe(session, pubsub.patterns, args[1:]))
+    return _deliver_subscribe_replies(
+        session, pubsub.unsubscribe(session, pubsub.patterns, args[1:])
+    )
 
 
 @command(
     "SSUBSCRIBE shardchannel...",
     _SUBSCRIBE_FLAGS,
-    (key_range(1, "NOT_KEY"),),
-    traits=(Trait.ALLOWED_WHILE_SUBSCRIBED, Trait.SHARD_CHANNELS, Trait.SUBSCRIBES),
+    (key_range_spec(1, "NOT_KEY"),),
+    traits=(Trait.ALLOWED_WHILE_SUBSCRIBED, Trait.KEYS_ONLY_FOR_ROUTING, Trait.SUBSCRIBES),
 )
 @since("7.0.0", "O(N) in the number of channels")
 def ssubscribe(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
     """Subscribes to shard channels."""
-    _reject_if_blocking_denied(session, b"SSUBSCRIBE", also_in_transaction=True)
-    return _deliver_confirmations(
+    _reject_in_script_or_multi(session, b"SSUBSCRIBE", also_in_transaction=True)
+    return _deliver_subscribe_replies(
         session, pubsub.subscribe(session, pubsub.shard_channels, args[1:])
     )
 
@@ -104,13 +108,13 @@ def ssubscribe(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
 @command(
     "SUNSUBSCRIBE [shardchannel...]",
     _SUBSCRIBE_FLAGS,
-    (key_range(1, "NOT_KEY"),),
-    traits=(Trait.ALLOWED_WHILE_SUBSCRIBED, Trait.SHARD_CHANNELS),
+    (key_range_spec(1, "NOT_KEY"),),
+    traits=(Trait.ALLOWED_WHILE_SUBSCRIBED, Trait.KEYS_ONLY_FOR_ROUTING),
 )
 @since("7.0.0", "O(N) in the number of channels")
 def sunsubscribe(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
     """Unsubscribes from these shard channels, or from all."""
-    return _deliver_confirmations(
+    return _deliver_subscribe_replies(
         session, pubsub.unsubscribe(session, pubsub.shard_channels, args[1:])
     )
 
@@ -125,11 +129,11 @@ def sunsubscribe(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
 @in_core
 def publish(call: Call) -> None:
     """Sends a message to the subscribers of a channel."""
-    shared: Channels = call.client.channels
+    shared: Subscriptions = call.client.channels
     channel, text = slice_to_bytes(call.arg(1)), slice_to_bytes(call.arg(2))
     call.reply_integer(publish_message(shared, channel, text))
-    if shared.pass_on is not None:
-        shared.pass_on(channel, text)
+    if shared.forward_to_cluster is not None:
+        shared.forward_to_cluster(channel, text)
         return
     call.propagate_as(b"PUBLISH", 2)
     call.propagate_arg(call.arg(1))
@@ -139,8 +143,8 @@ def publish(call: Call) -> None:
 @command(
     "SPUBLISH shardchannel message",
     "pubsub loading stale fast may_replicate",
-    (one_key(1, "NOT_KEY"),),
-    traits=(Trait.SHARD_CHANNELS, Trait.PUBLISHES),
+    (single_key_spec(1, "NOT_KEY"),),
+    traits=(Trait.KEYS_ONLY_FOR_ROUTING, Trait.PUBLISHES),
 )
 @since("7.0.0", "O(N) in the listeners of the channel")
 def spublish(session: Session, args: list[bytes], parts: NodeParts, pubsub: PubSub) -> bytes:
@@ -150,7 +154,7 @@ def spublish(session: Session, args: list[bytes], parts: NodeParts, pubsub: PubS
     if cluster is None:
         session.db.effects.propagate_instead(session.db.index, args)
     else:
-        cluster.command(PublishToNodes(args[1], args[2], True))
+        cluster.run_command(PublishToNodes(args[1], args[2], True))
     return integer(count)
 
 
@@ -165,7 +169,7 @@ def _active_channels_reply(table: SubscriberTable, args: list[bytes]) -> bytes:
     """Return the channels that have subscribers, optionally filtered by a pattern."""
     if len(args) > 3:
         raise subcommand_syntax_error("PUBSUB", args[1])
-    names = table.listeners
+    names = table.subscribers_by_name
     if len(args) == 3:
         matches = compile_glob(args[2])
         return bulk_array([name for name in names if matches(name)])
@@ -199,7 +203,7 @@ def pubsub_shardchannels(session: Session, args: list[bytes], pubsub: PubSub) ->
 @in_core
 def numsub(call: Call) -> None:
     """Counts the subscribers of channels, excluding pattern subscribers."""
-    shared: Channels = call.client.channels
+    shared: Subscriptions = call.client.channels
     _reply_subscriber_counts(call, shared.by_channel)
 
 
@@ -208,7 +212,7 @@ def numsub(call: Call) -> None:
 @in_core
 def shard_numsub(call: Call) -> None:
     """Counts the subscribers of shard channels."""
-    shared: Channels = call.client.channels
+    shared: Subscriptions = call.client.channels
     _reply_subscriber_counts(call, shared.by_shard_channel)
 
 
@@ -216,4 +220,4 @@ def shard_numsub(call: Call) -> None:
 @since("2.8.0")
 def numpat(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
     """Counts the unique patterns that have subscribers."""
-    return integer(len(pubsub.patterns.listeners))
+    return integer(len(pubsub.patterns.subscribers_by_name))

@@ -17,7 +17,7 @@ from ..errors import NOT_AN_INTEGER, SYNTAX_ERROR, CommandError
 from ..resp.encoder import array, integer
 from ..values.numbers import parse_integer
 
-_NOT_POSITIVE: Final = CommandError(b"ERR the parameters of a limit must be positive")
+_LIMIT_NOT_POSITIVE_ERROR: Final = CommandError(b"ERR the parameters of a limit must be positive")
 _COST_EXCEEDS_CAPACITY: Final = CommandError(
     b"ERR the requested amount exceeds the limit's capacity"
 )
@@ -31,13 +31,13 @@ _MICROSECONDS_PER_SECOND: Final = 1_000_000
 class RateLimitRequest:
     """A request to a rate limiter. Times are in microseconds."""
 
-    now: int
-    count: int
-    period: int
+    now_us: int
+    count_per_period: int
+    period_us: int
     burst: int
     cost: int
     #: The remaining TTL of the key.
-    left: int
+    key_ttl_us: int
 
 
 @frozen
@@ -46,35 +46,39 @@ class RateLimitDecision:
 
     is_allowed: bool
     remaining: int
-    wait: int
+    retry_after_us: int
     #: Time until the limiter has fully reset.
-    reset: int
+    reset_after_us: int
     #: The new value of the key.
-    state: bytes = b""
+    new_limiter_state: bytes = b""
 
 
 def apply_gcra(state: bytes, request: RateLimitRequest) -> RateLimitDecision:
     """Apply GCRA, a token bucket. The state is the time when the bucket is full again."""
-    interval = request.period / request.count
-    full_at = max(float(state or 0), request.now)
+    interval = request.period_us / request.count_per_period
+    full_at = max(float(state or 0), request.now_us)
     spent = interval * request.cost
-    headroom = request.now + interval * request.burst - full_at - spent
+    headroom = request.now_us + interval * request.burst - full_at - spent
     if headroom < 0:
         remaining = math.floor((headroom + spent) / interval)
-        return RateLimitDecision(False, remaining, math.ceil(-headroom), int(full_at - request.now))
+        return RateLimitDecision(
+            False, remaining, math.ceil(-headroom), int(full_at - request.now_us)
+        )
     full_at += spent
-    reset = int(full_at - request.now)
+    reset = int(full_at - request.now_us)
     return RateLimitDecision(True, math.floor(headroom / interval), 0, reset, b"%.0f" % full_at)
 
 
 def apply_fixed_window(state: bytes, request: RateLimitRequest) -> RateLimitDecision:
     """Apply a fixed window that starts at the first request. The state is the usage count."""
     used = int(state or 0)
-    if used + request.cost > request.count:
-        return RateLimitDecision(False, request.count - used, request.left, request.left)
-    ttl_us = request.left if used else request.period
+    if used + request.cost > request.count_per_period:
+        return RateLimitDecision(
+            False, request.count_per_period - used, request.key_ttl_us, request.key_ttl_us
+        )
+    ttl_us = request.key_ttl_us if used else request.period_us
     used += request.cost
-    return RateLimitDecision(True, request.count - used, 0, ttl_us, b"%d" % used)
+    return RateLimitDecision(True, request.count_per_period - used, 0, ttl_us, b"%d" % used)
 
 
 def apply_sliding_window(state: bytes, request: RateLimitRequest) -> RateLimitDecision:
@@ -82,23 +86,27 @@ def apply_sliding_window(state: bytes, request: RateLimitRequest) -> RateLimitDe
 
     The previous window is weighted by how much it overlaps the period that ends now.
     """
-    number, elapsed = divmod(request.now, request.period)
+    number, elapsed = divmod(request.now_us, request.period_us)
     window, current, previous = map(int, (state or b"0 0 0").split())
     if window == number - 1:
         current, previous = 0, current
     elif window != number:
         current = previous = 0
-    used = previous * (1 - elapsed / request.period) + current
-    reset = request.period * 2 - elapsed
-    if used + request.cost > request.count:
-        allowance = request.count - request.cost
+    used = previous * (1 - elapsed / request.period_us) + current
+    reset = request.period_us * 2 - elapsed
+    if used + request.cost > request.count_per_period:
+        allowance = request.count_per_period - request.cost
         if current <= allowance:
-            wait = request.period * (1 - (allowance - current) / previous) - elapsed
+            wait = request.period_us * (1 - (allowance - current) / previous) - elapsed
         else:
-            wait = request.period - elapsed + request.period * (1 - allowance / current)
-        return RateLimitDecision(False, math.floor(request.count - used), math.ceil(wait), reset)
+            wait = request.period_us - elapsed + request.period_us * (1 - allowance / current)
+        return RateLimitDecision(
+            False, math.floor(request.count_per_period - used), math.ceil(wait), reset
+        )
     state = b"%d %d %d" % (number, current + request.cost, previous)
-    return RateLimitDecision(True, math.floor(request.count - used - request.cost), 0, reset, state)
+    return RateLimitDecision(
+        True, math.floor(request.count_per_period - used - request.cost), 0, reset, state
+    )
 
 
 _LIMITER_ALGORITHMS: Final[
@@ -115,16 +123,16 @@ def _parse_positive(text: bytes) -> int:
     if number is None:
         raise NOT_AN_INTEGER
     if number < 1:
-        raise _NOT_POSITIVE
+        raise _LIMIT_NOT_POSITIVE_ERROR
     return number
 
 
-def _check_rate_limit(
+def _apply_rate_limit(
     session: Session, key: bytes, kind: bytes, count: int, period: int, burst: int, cost: int
 ) -> RateLimitDecision:
     """Check a rate limit and, if the request is allowed, store the new state."""
     if period > _PERIOD_MAX_US:
-        raise _NOT_POSITIVE
+        raise _LIMIT_NOT_POSITIVE_ERROR
     if cost > (burst if kind == b"SMOOTH" else count):
         raise _COST_EXCEEDS_CAPACITY
     db, now = session.db, session.context.clock.unix_time_us()
@@ -136,14 +144,16 @@ def _check_rate_limit(
     except (ValueError, ArithmeticError):
         raise _WRONG_LIMITER_KIND from None
     if decision.is_allowed:
-        _store_limiter_state(db, key, decision.state, math.ceil((now + decision.reset) / 1000))
+        _store_limiter_state(
+            db, key, decision.new_limiter_state, math.ceil((now + decision.reset_after_us) / 1000)
+        )
     return decision
 
 
 def _store_limiter_state(db: Database, key: bytes, state: bytes, expire_at_ms: int) -> None:
     db.set(key, state)
     db.expire_at(key, expire_at_ms)
-    db.changed(key, "$", b"set")
+    db.record_change(key, "$", b"set")
     db.effects.propagate_instead(db.index, (b"SET", key, state, b"PXAT", b"%d" % expire_at_ms))
 
 
@@ -172,8 +182,13 @@ def throttle(session: Session, args: list[bytes]) -> bytes:
             burst, cost = (number, cost) if option == b"BURST" else (burst, number)
         else:
             raise SYNTAX_ERROR
-    decision = _check_rate_limit(session, key, kind, count, period, burst, cost)
-    numbers = (decision.is_allowed, max(0, decision.remaining), decision.wait, decision.reset)
+    decision = _apply_rate_limit(session, key, kind, count, period, burst, cost)
+    numbers = (
+        decision.is_allowed,
+        max(0, decision.remaining),
+        decision.retry_after_us,
+        decision.reset_after_us,
+    )
     return array([integer(number) for number in numbers])
 
 
@@ -196,11 +211,13 @@ def cl_throttle(session: Session, args: list[bytes]) -> bytes:
     if max_burst is None:
         raise NOT_AN_INTEGER
     if max_burst < 0:
-        raise _NOT_POSITIVE
+        raise _LIMIT_NOT_POSITIVE_ERROR
     count, period = _parse_positive(args[3]), _MICROSECONDS_PER_SECOND * _parse_positive(args[4])
     cost = _parse_positive(args[5]) if len(args) == 6 else 1
-    decision = _check_rate_limit(session, args[1], b"SMOOTH", count, period, max_burst + 1, cost)
-    wait_s = -1 if decision.is_allowed else math.ceil(decision.wait / _MICROSECONDS_PER_SECOND)
-    reset_s = math.ceil(decision.reset / _MICROSECONDS_PER_SECOND)
+    decision = _apply_rate_limit(session, args[1], b"SMOOTH", count, period, max_burst + 1, cost)
+    wait_s = (
+        -1 if decision.is_allowed else math.ceil(decision.retry_after_us / _MICROSECONDS_PER_SECOND)
+    )
+    reset_s = math.ceil(decision.reset_after_us / _MICROSECONDS_PER_SECOND)
     numbers = (not decision.is_allowed, max_burst + 1, max(0, decision.remaining), wait_s, reset_s)
     return array([integer(number) for number in numbers])

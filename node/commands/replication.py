@@ -66,7 +66,7 @@ def replicaof(session: Session, args: list[bytes], replication: Replication) -> 
         port,
     ):
         return simple_string(b"OK Already connected to specified master")
-    replication.follow(host, port)
+    replication.replicate_from(host, port)
     session.context.log.notice(
         f"REPLICAOF {host}:{port} enabled (user request from '{session.address}')"
     )
@@ -102,7 +102,7 @@ def _replconf_history(session: Session, value: bytes, parts: NodeParts) -> bytes
     _check_can_serve_sync(parts[Replication], parts[Cluster])
     replication_id, _, offset = value.partition(b":")
     return simple_string(
-        parts[Replication].offer_history(replication_id, parse_int_or_raise(offset)).encode()
+        parts[Replication].build_history_reply(replication_id, parse_int_or_raise(offset)).encode()
     )
 
 
@@ -123,7 +123,7 @@ def _start_sync(
     if links is not None and not links.may_sync(peer):
         raise _DURABLE_SHARD_SYNC_DENIED
     peer.uses_legacy_sync = is_legacy_sync
-    replication.admit(peer, replication_id, offset)
+    replication.handle_psync(peer, replication_id, offset)
     return b""
 
 
@@ -136,7 +136,7 @@ def psync(session: Session, args: list[bytes], replication: Replication, parts: 
     if len(args) > 3 and args[3].lower() == b"failover":
         if not replication.is_replica:
             raise CommandError(b"ERR PSYNC FAILOVER can't be sent to a master.")
-        if args[1] != replication.ids.identity:
+        if args[1] != replication.ids.replid:
             raise CommandError(b"ERR PSYNC FAILOVER replid must match my replid.")
         if session.context.config.cluster_enabled:
             # The other nodes would still count this node as a replica.
@@ -185,12 +185,12 @@ def replconf(
             if value != parts[Cluster].core.node_id.encode():
                 raise CommandError(b"ERR This node has a different ID")
             continue
-        if name == b"history" and replication.shard is not None:
+        if name == b"history" and replication.branch_shard_info is not None:
             return _replconf_history(session, value, parts)
         if name == b"attach":
             # An attached client acknowledges writes in the name of the node that it claims to be.
             parts[NodeAuthentication].require_authenticated_node(session)
-            return parts[ShardLinks].on_attach(session, value)
+            return parts[ShardLinks].handle_attach_request(session, value)
         peer = replication.get_or_create_replica(session)
         if name == b"listening-port":
             port = parse_int_or_raise(value)
@@ -205,7 +205,9 @@ def replconf(
         elif name == b"capa":
             peer.supports_eof = peer.supports_eof or value.lower() == b"eof"
             peer.supports_psync2 = peer.supports_psync2 or value.lower() == b"psync2"
-            peer.supports_slot_marks = peer.supports_slot_marks or value.lower() == b"slot-marks"
+            peer.supports_slot_migration_state = (
+                peer.supports_slot_migration_state or value.lower() == b"slot-marks"
+            )
         elif name == b"version":
             # Take the major version from a string such as 9.1.2. Other formats are ignored.
             peer.valkey_version = parse_integer(value.partition(b".")[0]) or 0
@@ -215,13 +217,13 @@ def replconf(
         elif name == b"rdb-only":
             peer.is_rdb_only = value != b"0"
         elif name == b"rdb-filter-only":
-            _parse_rdb_filter(peer, value)
+            _apply_rdb_filter_option(peer, value)
         else:
             raise CommandError(b"ERR Unrecognized REPLCONF option: %b" % option)
     return OK
 
 
-def _parse_rdb_filter(peer: ConnectedReplica, value: bytes) -> None:
+def _apply_rdb_filter_option(peer: ConnectedReplica, value: bytes) -> None:
     """Parse REPLCONF rdb-filter-only. The only supported filter is `functions`."""
     filters = value.split()
     for arg in filters:
@@ -309,12 +311,12 @@ def failover(session: Session, args: list[bytes], replication: Replication) -> b
             is_forced = True
         else:
             raise SYNTAX_ERROR
-    _check_failover(session, target, is_forced, timeout_ms, replication)
-    replication.failover.begin(target, timeout_ms, is_forced)
+    _check_can_start_failover(session, target, is_forced, timeout_ms, replication)
+    replication.failover.start_offset(target, timeout_ms, is_forced)
     return OK
 
 
-def _check_failover(
+def _check_can_start_failover(
     session: Session,
     target: tuple[str, int] | None,
     is_forced: bool,

@@ -9,11 +9,11 @@ from ..dispatch.registry import command_group, since
 from ..dispatch.session import Session
 from ..errors import SYNTAX_ERROR
 from ..resp.encoder import bulk, bulk_array
-from ..values.scanning import read_pattern
+from ..values.scanning import matcher_and_slot_range
 
 command = command_group("generic")
 
-_DEFAULT_COUNT: Final = 10
+_SCAN_COUNT_DEFAULT: Final = 10
 
 
 @command("KEYS pattern", "readonly", categories="dangerous")
@@ -25,7 +25,7 @@ _DEFAULT_COUNT: Final = 10
 def keys(session: Session, args: list[bytes]) -> bytes:
     """Returns all keys that match a pattern."""
     db = session.db
-    matches, first, end = read_pattern(args[1])
+    matches, first, end = matcher_and_slot_range(args[1])
     if matches is None:
         return bulk_array([key for key, _ in db.unexpired_items()])
     now_ms = db.clock.now_ms
@@ -51,7 +51,7 @@ def _parse_count_option(call: Call, index: int) -> int:
     """Parse `COUNT count`, raising a syntax error for any other option."""
     if index + 1 == call.count or not call.is_option(index, b"COUNT"):
         raise SYNTAX_ERROR
-    count: int = call.integer(index + 1)
+    count: int = call.int_arg(index + 1)
     if count < 1:
         raise SYNTAX_ERROR
     return count
@@ -60,7 +60,7 @@ def _parse_count_option(call: Call, index: int) -> int:
 def _scan_keyspace_step(call: Call, first_option: int, end: int) -> None:
     """Parse the cursor and the MATCH, COUNT and TYPE options, and run one scan step."""
     cursor: int = parse_scan_cursor(call.arg(1))
-    count: int = _DEFAULT_COUNT
+    count: int = _SCAN_COUNT_DEFAULT
     pattern: int = 0
     kind: int = 0
     index: int
@@ -82,7 +82,7 @@ def scan_collection_step(
     As in Redis, if the key is missing, an invalid cursor is still an error but invalid options are
     ignored.
     """
-    count: int = _DEFAULT_COUNT
+    count: int = _SCAN_COUNT_DEFAULT
     pattern: int = 0
     members_only: bool = not has_values and not has_scores
     index: int = 3
@@ -116,4 +116,4 @@ def scan(call: Call) -> None:
 @in_core
 def scan_until_slot(call: Call) -> None:
     """Run SCAN up to, but not including, the slot given as the argument after the cursor."""
-    _scan_keyspace_step(call, 3, call.integer(2))
+    _scan_keyspace_step(call, 3, call.int_arg(2))

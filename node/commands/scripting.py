@@ -2,23 +2,25 @@
 
 from functools import partial
 
-from ...slots.keyspec import keynum
+from ...slots.keyspec import keynum_spec
 from ..core import EvalCommand
 from ..dispatch.gate import Gate
-from ..dispatch.parts import NodeParts, PerNodeFunction
-from ..dispatch.registry import RUNS_SCRIPT, command_group, since
+from ..dispatch.parts import FunctionBuiltFromParts, NodeParts
+from ..dispatch.registry import RUNS_SCRIPT_TRAITS, command_group, since
 from ..dispatch.session import Session
 from ..errors import CommandError
 from ..features.eviction import Eviction
 from ..resp.encoder import OK, array, bulk, integer
 from ..scripting.rules import check_script_can_start
-from ..scripting.scripts import Script, ScriptCache, with_declared_flags
-from .containers import declare_container_command
+from ..scripting.scripts import Script, ScriptCache, command_with_declared_flags
+from .container_commands import declare_container_command
 
 command = command_group("scripting")
-_eval_command = partial(command, variant=with_declared_flags, traits=RUNS_SCRIPT)
+_declare_eval_command = partial(
+    command, variant=command_with_declared_flags, traits=RUNS_SCRIPT_TRAITS
+)
 
-_FLAGS = "noscript skip_monitor stale no_mandatory_keys touches_arbitrary_keys"
+_EVAL_FLAGS = "noscript skip_monitor stale no_mandatory_keys touches_arbitrary_keys"
 _EVAL_SYNTAX = "numkeys [key...] [arg...]"
 _EVAL_COMPLEXITY = "Depends on the script"
 _ALL_SHARDS_TIPS = "request_policy:all_shards response_policy:one_succeeded"
@@ -39,41 +41,49 @@ def _make_eval_handler(parts: NodeParts, *, takes_digests: bool, is_read_only: b
         )
 
     evaluation = parts[ScriptCache].make_eval_handler(takes_digests=takes_digests)
-    evaluation.check, evaluation.is_read_only = check, is_read_only
+    evaluation.check_can_start, evaluation.is_read_only = check, is_read_only
     return evaluation
 
 
-_READ_WRITE_KEY_SPEC = keynum(2, "RW", "ACCESS", "UPDATE")
-_READ_ONLY_KEY_SPEC = keynum(2, "RO", "ACCESS")
+_READ_WRITE_KEY_SPEC = keynum_spec(2, "RW", "ACCESS", "UPDATE")
+_READ_ONLY_KEY_SPEC = keynum_spec(2, "RO", "ACCESS")
 
 
-@_eval_command(f"EVAL script {_EVAL_SYNTAX}", _FLAGS + " may_replicate", (_READ_WRITE_KEY_SPEC,))
+@_declare_eval_command(
+    f"EVAL script {_EVAL_SYNTAX}", _EVAL_FLAGS + " may_replicate", (_READ_WRITE_KEY_SPEC,)
+)
 @since("2.6.0", _EVAL_COMPLEXITY)
-@PerNodeFunction
+@FunctionBuiltFromParts
 def eval_(parts: NodeParts) -> EvalCommand:
     """Runs a script."""
     return _make_eval_handler(parts, takes_digests=False, is_read_only=False)
 
 
-@_eval_command(f"EVAL_RO script {_EVAL_SYNTAX}", _FLAGS + " readonly", (_READ_ONLY_KEY_SPEC,))
+@_declare_eval_command(
+    f"EVAL_RO script {_EVAL_SYNTAX}", _EVAL_FLAGS + " readonly", (_READ_ONLY_KEY_SPEC,)
+)
 @since("7.0.0", _EVAL_COMPLEXITY)
-@PerNodeFunction
+@FunctionBuiltFromParts
 def eval_ro(parts: NodeParts) -> EvalCommand:
     """Runs a read-only script."""
     return _make_eval_handler(parts, takes_digests=False, is_read_only=True)
 
 
-@_eval_command(f"EVALSHA sha1 {_EVAL_SYNTAX}", _FLAGS + " may_replicate", (_READ_WRITE_KEY_SPEC,))
+@_declare_eval_command(
+    f"EVALSHA sha1 {_EVAL_SYNTAX}", _EVAL_FLAGS + " may_replicate", (_READ_WRITE_KEY_SPEC,)
+)
 @since("2.6.0", _EVAL_COMPLEXITY)
-@PerNodeFunction
+@FunctionBuiltFromParts
 def evalsha(parts: NodeParts) -> EvalCommand:
     """Runs a cached script."""
     return _make_eval_handler(parts, takes_digests=True, is_read_only=False)
 
 
-@_eval_command(f"EVALSHA_RO sha1 {_EVAL_SYNTAX}", _FLAGS + " readonly", (_READ_ONLY_KEY_SPEC,))
+@_declare_eval_command(
+    f"EVALSHA_RO sha1 {_EVAL_SYNTAX}", _EVAL_FLAGS + " readonly", (_READ_ONLY_KEY_SPEC,)
+)
 @since("7.0.0", _EVAL_COMPLEXITY)
-@PerNodeFunction
+@FunctionBuiltFromParts
 def evalsha_ro(parts: NodeParts) -> EvalCommand:
     """Runs a cached read-only script."""
     return _make_eval_handler(parts, takes_digests=True, is_read_only=True)
@@ -122,5 +132,5 @@ def script_flush(session: Session, args: list[bytes], scripts: ScriptCache) -> b
 @since("2.6.0", tips=_ALL_SHARDS_TIPS)
 def script_kill(session: Session, args: list[bytes], scripts: ScriptCache) -> bytes:
     """Kills the running script, unless it has written data."""
-    scripts.running.kill(is_function=False)
+    scripts.running_script.kill(is_function=False)
     return OK

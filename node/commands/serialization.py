@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from ...slots.keyspec import one_key
+from ...slots.keyspec import single_key_spec
 from ..core.call.call import parse_int_or_raise
 from ..dispatch.debug_switches import DebugSwitches
-from ..dispatch.registry import READ_KEY, READS_STRING, command_group, since
+from ..dispatch.registry import READ_KEY, READS_STRING_TRAITS, command_group, since
 from ..dispatch.session import Session
 from ..errors import BUSY_KEY, SYNTAX_ERROR, CommandError
 from ..formats.rdb import (
@@ -26,10 +26,10 @@ command = command_group("generic")
 #: These are messages rather than shared exceptions, because a shared exception's traceback would
 #: keep the payload alive.
 _BAD_VERSION_OR_CHECKSUM: Final = b"ERR DUMP payload version or checksum are wrong"
-_BAD_FORMAT: Final = b"ERR Bad data format"
+_BAD_PAYLOAD_FORMAT_MESSAGE: Final = b"ERR Bad data format"
 _LFU_FREQUENCY_MAX: Final = 255
 
-_RESTORE_KEYS: Final = (one_key(1, "OW", "UPDATE"),)
+_RESTORE_KEY_SPECS: Final = (single_key_spec(1, "OW", "UPDATE"),)
 _RESTORE_SYNTAX: Final = (
     "key ttl:integer serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] "
     "[FREQ frequency:integer]"
@@ -37,7 +37,7 @@ _RESTORE_SYNTAX: Final = (
 _RESTORE_COMPLEXITY: Final = "O(N) in the size of the value"
 
 
-@command("DUMP key", "readonly", READ_KEY, traits=READS_STRING)
+@command("DUMP key", "readonly", READ_KEY, traits=READS_STRING_TRAITS)
 @since("2.6.0", "O(N) in the size of the value", tips="nondeterministic_output")
 def dump(session: Session, args: list[bytes]) -> bytes:
     """Returns a serialized value for RESTORE."""
@@ -53,28 +53,28 @@ class _RestoreOptions:
     """The options after the payload."""
 
     def __init__(self, args: list[bytes]) -> None:
-        self.replaces = False
+        self.replaces_existing_key = False
         self.has_absolute_ttl = False
         self.idle_s: int | None = None
-        self.frequency: int | None = None
+        self.lfu_frequency: int | None = None
         for option, values in parse_options(args, 0, REPLACE=0, ABSTTL=0, IDLETIME=1, FREQ=1):
             if option == "REPLACE":
-                self.replaces = True
+                self.replaces_existing_key = True
             elif option == "ABSTTL":
                 self.has_absolute_ttl = True
-            elif option == "IDLETIME" and self.frequency is None:
+            elif option == "IDLETIME" and self.lfu_frequency is None:
                 self.idle_s = parse_int_or_raise(values[0])
                 if self.idle_s < 0:
                     raise CommandError(b"ERR Invalid IDLETIME value, must be >= 0")
             elif option == "FREQ" and self.idle_s is None:
-                self.frequency = parse_int_or_raise(values[0])
-                if not 0 <= self.frequency <= _LFU_FREQUENCY_MAX:
+                self.lfu_frequency = parse_int_or_raise(values[0])
+                if not 0 <= self.lfu_frequency <= _LFU_FREQUENCY_MAX:
                     raise CommandError(b"ERR Invalid FREQ value, must be >= 0 and <= 255")
             else:
                 raise SYNTAX_ERROR
 
 
-@command(f"RESTORE {_RESTORE_SYNTAX}", "write denyoom", _RESTORE_KEYS, categories="dangerous")
+@command(f"RESTORE {_RESTORE_SYNTAX}", "write denyoom", _RESTORE_KEY_SPECS, categories="dangerous")
 @since("2.6.0", _RESTORE_COMPLEXITY)
 def restore(
     session: Session,
@@ -85,8 +85,8 @@ def restore(
     db = session.db
     key = args[1]
     options = _RestoreOptions(args[4:])
-    old = db.for_write(key)
-    if old is not None and not options.replaces:
+    old = db.get_for_write(key)
+    if old is not None and not options.replaces_existing_key:
         raise BUSY_KEY
     ttl_ms = parse_int_or_raise(args[2])
     if ttl_ms < 0:
@@ -94,20 +94,20 @@ def restore(
     value = _decode_payload(session, args[3], switches)
     if old is not None:
         db.delete(key)
-        session.context.garbage.free_later(old)
+        session.context.lazy_free.free_later(old)
     if ttl_ms and not options.has_absolute_ttl:
         ttl_ms += db.clock.now_ms
     if _is_already_expired(session, ttl_ms):
         if old is not None:
             arg = b"UNLINK" if session.context.config.lazyfree_lazy_server_del else b"DEL"
-            db.changed(key, "g", b"del")
+            db.record_change(key, "g", b"del")
             db.effects.propagate_instead(db.index, (arg, key))
-        db.count_expired(1)
+        db.on_keys_expired(1)
         return OK
     db.set(key, value)
     if ttl_ms:
         db.expire_at(key, ttl_ms)
-    if db.effects.observed:
+    if db.effects.has_consumers:
         if not has_portable_version(args[3]):
             # Replicas and future readers of the AOF may not support this payload version, so
             # propagate a compatible form.
@@ -118,9 +118,9 @@ def restore(
         elif ttl_ms and not options.has_absolute_ttl:
             absolute = (*args[:2], b"%d" % ttl_ms, *args[3:], b"ABSTTL")
             db.effects.propagate_instead(db.index, absolute)
-    if options.idle_s is not None or options.frequency is not None:
-        db.set_access_stats(key, options.idle_s, options.frequency)
-    db.changed(key, "g", b"restore")
+    if options.idle_s is not None or options.lfu_frequency is not None:
+        db.set_access_stats(key, options.idle_s, options.lfu_frequency)
+    db.record_change(key, "g", b"restore")
     return OK
 
 
@@ -141,7 +141,7 @@ def _decode_payload(session: Session, payload: bytes, switches: DebugSwitches) -
     try:
         return decode_value_untrusted(
             payload,
-            session.context.limits,
+            session.context.encoding_limits,
             check_checksum=not switches.skip_checksums,
         )
     except PayloadFooterError:
@@ -150,13 +150,13 @@ def _decode_payload(session: Session, payload: bytes, switches: DebugSwitches) -
         session.context.log.warning(
             f"RESTORE of a damaged payload, integrity check failed: {failure}"
         )
-        raise CommandError(_BAD_FORMAT) from None
+        raise CommandError(_BAD_PAYLOAD_FORMAT_MESSAGE) from None
 
 
 @command(
     f"RESTORE-ASKING {_RESTORE_SYNTAX}",
     "write denyoom asking",
-    _RESTORE_KEYS,
+    _RESTORE_KEY_SPECS,
     group="server",
     categories="keyspace dangerous",
 )

@@ -11,7 +11,7 @@ from ..resp.encoder import OK
 from ..scripting.scripts import ScriptCache
 from ..values.numbers import parse_integer
 from ..version import CLUSTRIO_VERSION, REDIS_VERSION
-from .containers import declare_container_command
+from .container_commands import declare_container_command
 
 command = command_group("server")
 
@@ -42,22 +42,22 @@ def shutdown(
             raise CommandError(b"ERR No shutdown in progress.")
         return OK
     hands_over = b"FAILOVER" in flags
-    if hands_over and shutdown.cluster is None:
+    if hands_over and shutdown.cluster_hooks is None:
         raise CommandError(b"ERR SHUTDOWN FAILOVER is only supported in cluster mode.")
     is_now = b"NOW" in flags
     if not is_now and not session.may_block:
         raise _SHUTDOWN_CANNOT_BLOCK
-    running = scripts.running
+    running = scripts.running_script
     if running.session is not None and b"NOSAVE" not in flags:
         raise running.busy_error
     session.context.log.warning("User requested shutdown...")
     save = None if not flags & {b"SAVE", b"NOSAVE"} else b"SAVE" in flags
     options = ShutdownOptions(save, b"FORCE" in flags, is_now, b"SAFE" in flags, hands_over)
-    if not shutdown.begin(options):
+    if not shutdown.start_offset(options):
         return shutdown.block_client(session)
     # Later commands in the same pipeline must not run.
     session.close(after_reply=True)
-    running.abandon()
+    running.abort_for_shutdown()
     return b""
 
 
@@ -77,8 +77,8 @@ def module_list(session: Session, args: list[bytes]) -> bytes:
 
 # --- LOLWUT ---------------------------------------------------------------------------------------
 
-_WIDTH_DEFAULT: Final = 48
-_HEIGHT_DEFAULT: Final = 9
+_LOLWUT_COLUMNS_DEFAULT: Final = 48
+_LOLWUT_ROWS_DEFAULT: Final = 9
 _LOLWUT_SIZE_MAX: Final = 1000
 _LOLWUT_LINK_CHARS: Final = ("\\", "/", " ")
 
@@ -92,20 +92,28 @@ def lolwut(session: Session, args: list[bytes]) -> bytes:
         if parse_integer(rest[1]) is None:
             raise NOT_AN_INTEGER
         rest = rest[2:]
-    columns = _parse_dimension(rest[0], _WIDTH_DEFAULT) if rest else _WIDTH_DEFAULT
-    rows = _parse_dimension(rest[1], _HEIGHT_DEFAULT) if len(rest) > 1 else _HEIGHT_DEFAULT
-    drawing = _draw_node_network(session, columns, rows)
+    columns = (
+        _parse_lolwut_dimension(rest[0], _LOLWUT_COLUMNS_DEFAULT)
+        if rest
+        else _LOLWUT_COLUMNS_DEFAULT
+    )
+    rows = (
+        _parse_lolwut_dimension(rest[1], _LOLWUT_ROWS_DEFAULT)
+        if len(rest) > 1
+        else _LOLWUT_ROWS_DEFAULT
+    )
+    drawing = _draw_lolwut_network(session, columns, rows)
     closing = f"\nRedis ver. {REDIS_VERSION}, by Clustrio {CLUSTRIO_VERSION}\n"
     return session.encoder.verbatim((drawing + closing).encode())
 
 
-def _parse_dimension(arg: bytes, default: int) -> int:
+def _parse_lolwut_dimension(arg: bytes, default: int) -> int:
     """Parse a dimension and clamp it to the allowed range."""
     number = parse_integer(arg)
     return default if number is None else min(max(1, number), _LOLWUT_SIZE_MAX)
 
 
-def _draw_node_network(session: Session, columns: int, rows: int) -> str:
+def _draw_lolwut_network(session: Session, columns: int, rows: int) -> str:
     """Draw rows of nodes with links between them, some of which are missing."""
     rng = session.context.rng
     lines: list[str] = []

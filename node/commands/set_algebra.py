@@ -6,13 +6,13 @@ affect the result.
 
 from collections.abc import Callable
 
-from ...slots.keyspec import key_range, keynum, one_key
+from ...slots.keyspec import key_range_spec, keynum_spec, single_key_spec
 from ..core import SetValue, difference, in_core, intersection, union
 from ..core.call.call import Call
 from ..core.types.sets import reply_all_members, sets_at
 from ..dispatch.registry import command_group, since
 from ..dispatch.session import Session
-from ..errors import LIMIT_NEGATIVE, NUMKEYS_NOT_POSITIVE, SYNTAX_ERROR, TOO_MANY_KEYS
+from ..errors import LIMIT_NEGATIVE, NUMKEYS_EXCEEDS_ARGS, NUMKEYS_NOT_POSITIVE, SYNTAX_ERROR
 from ..resp.encoder import ZERO, integer
 from ..values.numbers import parse_integer
 
@@ -21,7 +21,9 @@ command = command_group("set")
 
 def _lookup_sets(session: Session, keys: list[bytes]) -> list[SetValue]:
     db = session.db
-    return [db.typed(key, SetValue) or SetValue(session.context.limits) for key in keys]
+    return [
+        db.get_typed(key, SetValue) or SetValue(session.context.encoding_limits) for key in keys
+    ]
 
 
 def _store_result(session: Session, key: bytes, members: SetValue, event: bytes) -> bytes:
@@ -29,17 +31,17 @@ def _store_result(session: Session, key: bytes, members: SetValue, event: bytes)
     db = session.db
     if members:
         db.set(key, members)
-        db.changed(key, "s", event)
+        db.record_change(key, "s", event)
         return integer(len(members))
     if db.delete(key):
-        db.changed(key, "g", b"del")
+        db.record_change(key, "g", b"del")
     return ZERO
 
 
 # --- returning and counting -----------------------------------------------------------------------
 
 
-@command("SINTER key...", "readonly", (key_range(1, "RO", "ACCESS"),))
+@command("SINTER key...", "readonly", (key_range_spec(1, "RO", "ACCESS"),))
 @since(
     "1.0.0",
     "O(N*M) in the size of the smallest set and the number of sets",
@@ -51,7 +53,7 @@ def sinter(call: Call) -> None:
     reply_all_members(call, intersection(sets_at(call, 1)))
 
 
-@command("SUNION key...", "readonly", (key_range(1, "RO", "ACCESS"),))
+@command("SUNION key...", "readonly", (key_range_spec(1, "RO", "ACCESS"),))
 @since("1.0.0", "O(N) in the number of members of all sets", tips="nondeterministic_output_order")
 @in_core
 def sunion(call: Call) -> None:
@@ -59,7 +61,7 @@ def sunion(call: Call) -> None:
     reply_all_members(call, union(sets_at(call, 1)))
 
 
-@command("SDIFF key...", "readonly", (key_range(1, "RO", "ACCESS"),))
+@command("SDIFF key...", "readonly", (key_range_spec(1, "RO", "ACCESS"),))
 @since("1.0.0", "O(N) in the number of members of all sets", tips="nondeterministic_output_order")
 @in_core
 def sdiff(call: Call) -> None:
@@ -68,33 +70,35 @@ def sdiff(call: Call) -> None:
 
 
 @command(
-    "SINTERCARD numkeys key... [LIMIT limit:integer]", "readonly", (keynum(1, "RO", "ACCESS"),)
+    "SINTERCARD numkeys key... [LIMIT limit:integer]", "readonly", (keynum_spec(1, "RO", "ACCESS"),)
 )
 @since("7.0.0", "O(N*M) in the size of the smallest set and the number of sets")
 def sintercard(session: Session, args: list[bytes]) -> bytes:
     """Returns the number of members in the intersection of sets."""
-    return _combined_cardinality(session, args, intersection)
+    return _run_cardinality_command(session, args, intersection)
 
 
 @command(
     "SUNIONCARD numkeys key... [APPROX] [LIMIT limit:integer]",
     "readonly",
-    (keynum(1, "RO", "ACCESS"),),
+    (keynum_spec(1, "RO", "ACCESS"),),
 )
 @since("8.10.0", "O(N) in the number of members of all sets")
 def sunioncard(session: Session, args: list[bytes]) -> bytes:
     """Returns the exact number of members in the union of sets, even with APPROX."""
-    return _combined_cardinality(session, args, union, allows_approx=True)
+    return _run_cardinality_command(session, args, union, allows_approx=True)
 
 
-@command("SDIFFCARD numkeys key... [LIMIT limit:integer]", "readonly", (keynum(1, "RO", "ACCESS"),))
+@command(
+    "SDIFFCARD numkeys key... [LIMIT limit:integer]", "readonly", (keynum_spec(1, "RO", "ACCESS"),)
+)
 @since("8.10.0", "O(N) in the number of members of all sets")
 def sdiffcard(session: Session, args: list[bytes]) -> bytes:
     """Returns the number of members in the difference between the first set and all others."""
-    return _combined_cardinality(session, args, difference)
+    return _run_cardinality_command(session, args, difference)
 
 
-def _combined_cardinality(
+def _run_cardinality_command(
     session: Session,
     args: list[bytes],
     combine: Callable[[list[SetValue]], SetValue],
@@ -105,7 +109,7 @@ def _combined_cardinality(
     if number is None or number < 1:
         raise NUMKEYS_NOT_POSITIVE
     if number > len(args) - 2:
-        raise TOO_MANY_KEYS
+        raise NUMKEYS_EXCEEDS_ARGS
     limit = 0
     options = iter(args[2 + number :])
     for option in options:
@@ -129,7 +133,7 @@ def _combined_cardinality(
 @command(
     "SINTERSTORE destination:key key...",
     "write denyoom",
-    (one_key(1, "OW", "UPDATE"), key_range(2, "RO", "ACCESS")),
+    (single_key_spec(1, "OW", "UPDATE"), key_range_spec(2, "RO", "ACCESS")),
 )
 @since("1.0.0", "O(N*M) in the size of the smallest set and the number of sets")
 def sinterstore(session: Session, args: list[bytes]) -> bytes:
@@ -142,7 +146,7 @@ def sinterstore(session: Session, args: list[bytes]) -> bytes:
 @command(
     "SUNIONSTORE destination:key key...",
     "write denyoom",
-    (one_key(1, "OW", "UPDATE"), key_range(2, "RO", "ACCESS")),
+    (single_key_spec(1, "OW", "UPDATE"), key_range_spec(2, "RO", "ACCESS")),
 )
 @since("1.0.0", "O(N) in the number of members of all sets")
 def sunionstore(session: Session, args: list[bytes]) -> bytes:
@@ -153,7 +157,7 @@ def sunionstore(session: Session, args: list[bytes]) -> bytes:
 @command(
     "SDIFFSTORE destination:key key...",
     "write denyoom",
-    (one_key(1, "OW", "UPDATE"), key_range(2, "RO", "ACCESS")),
+    (single_key_spec(1, "OW", "UPDATE"), key_range_spec(2, "RO", "ACCESS")),
 )
 @since("1.0.0", "O(N) in the number of members of all sets")
 def sdiffstore(session: Session, args: list[bytes]) -> bytes:

@@ -6,18 +6,18 @@ removed.
 
 from typing import Final
 
-from ...slots.keyspec import one_key
+from ...slots.keyspec import single_key_spec
 from ..core import SetValue, in_core
 from ..core.call.call import Call
 from ..core.store.scanning import parse_scan_cursor
-from ..core.types.members import reply_random, reply_random_members
+from ..core.types.members import reply_one_random_member, reply_random_members
 from ..core.types.sets import random_member, reply_all_members, set_at
 from ..dispatch.registry import (
     DELETE_KEY,
     INSERT_KEY,
     READ_DELETE_KEY,
     READ_KEY,
-    READ_METADATA_KEY,
+    READ_KEY_WITHOUT_VALUE,
     command_group,
     since,
 )
@@ -40,13 +40,13 @@ _MEMBERS_PER_SREM: Final = 1024
 def sadd(call: Call) -> None:
     """Adds members to a set, which is created if necessary."""
     members = set_at(call, 1)
-    members.expect(call.count - 2, call.arg(2))
+    members.prepare_encoding(call.count - 2, call.arg(2))
     added = 0
     for index in range(2, call.count):
         added += members.insert(call.arg(index))
     call.reply_integer(added)
     if added:
-        call.changed(members, b"sadd", added)
+        call.record_change(members, b"sadd", added)
 
 
 @command("SREM key member...", "write fast", DELETE_KEY)
@@ -57,37 +57,37 @@ def srem(call: Call) -> None:
     members = set_at(call, 1)
     removed = 0
     for index in range(2, call.count):
-        removed += members.drop(call.arg(index))
+        removed += members.remove_member(call.arg(index))
     call.reply_integer(removed)
     if removed:
-        call.changed(members, b"srem", removed)
+        call.record_change(members, b"srem", removed)
 
 
 @command(
     "SMOVE source:key destination:key member",
     "write fast",
-    (one_key(1, "RW", "ACCESS", "DELETE"), one_key(2, "RW", "INSERT")),
+    (single_key_spec(1, "RW", "ACCESS", "DELETE"), single_key_spec(2, "RW", "INSERT")),
 )
 @since("1.0.0")
 @in_core
 def smove(call: Call) -> None:
     """Moves a member from one set to another."""
     source = set_at(call, 1)
-    if call.is_missing:
+    if call.is_key_missing:
         call.reply_integer(0)
         return
     target = set_at(call, 2)
-    if not source.holds(call.arg(3)):
+    if not source.has_member(call.arg(3)):
         call.reply_integer(0)
         return
     call.reply_integer(1)
     if source is target:
         return
-    source.drop(call.arg(3))
-    call.changed(source, b"srem", 1)
-    target.expect(1, call.arg(3))
+    source.remove_member(call.arg(3))
+    call.record_change(source, b"srem", 1)
+    target.prepare_encoding(1, call.arg(3))
     if target.insert(call.arg(3)):
-        call.changed(target, b"sadd", 1)
+        call.record_change(target, b"sadd", 1)
 
 
 @command("SPOP key [count]", "write fast", READ_DELETE_KEY)
@@ -97,12 +97,12 @@ def spop(call: Call) -> None:
     """Removes and returns random members of a set."""
     if call.count > 3:
         raise SYNTAX_ERROR
-    count = 1 if call.count == 2 else call.non_negative_integer(2)
+    count = 1 if call.count == 2 else call.non_negative_int_arg(2)
     if count < 0:
         raise MUST_BE_POSITIVE
     members = set_at(call, 1)
     if call.count == 2:
-        if call.is_missing:
+        if call.is_key_missing:
             call.reply_null()
             return
     elif count >= members.size:
@@ -117,9 +117,9 @@ def spop(call: Call) -> None:
         member = random_member(call, members)
         call.reply_bulk(member)
         call.propagate_arg(member)
-        members.drop(member)
+        members.remove_member(member)
     if count:
-        call.changed(members, b"spop", count)
+        call.record_change(members, b"spop", count)
 
 
 def _pop_all(call: Call, members: SetValue) -> None:
@@ -129,13 +129,13 @@ def _pop_all(call: Call, members: SetValue) -> None:
         call.propagate_as(b"DEL", 1)
         call.propagate_arg(call.arg(1))
         members.clear()
-        call.changed(members, b"spop", count)
+        call.record_change(members, b"spop", count)
 
 
 # --- reading -------------------------------------------------------------------------------------
 
 
-@command("SCARD key", "readonly fast", READ_METADATA_KEY)
+@command("SCARD key", "readonly fast", READ_KEY_WITHOUT_VALUE)
 @since("1.0.0")
 @in_core
 def scard(call: Call) -> None:
@@ -143,12 +143,12 @@ def scard(call: Call) -> None:
     call.reply_integer(set_at(call, 1).size)
 
 
-@command("SISMEMBER key member", "readonly fast", READ_METADATA_KEY)
+@command("SISMEMBER key member", "readonly fast", READ_KEY_WITHOUT_VALUE)
 @since("1.0.0")
 @in_core
 def sismember(call: Call) -> None:
     """Returns whether a set contains a member."""
-    call.reply_integer(set_at(call, 1).holds(call.arg(2)))
+    call.reply_integer(set_at(call, 1).has_member(call.arg(2)))
 
 
 @command("SMISMEMBER key member...", "readonly fast", READ_KEY)
@@ -159,7 +159,7 @@ def smismember(call: Call) -> None:
     members = set_at(call, 1)
     call.reply_array(call.count - 2)
     for index in range(2, call.count):
-        call.reply_integer(members.holds(call.arg(index)))
+        call.reply_integer(members.has_member(call.arg(index)))
 
 
 @command("SMEMBERS key", "readonly", READ_KEY)
@@ -178,7 +178,7 @@ def srandmember(call: Call) -> None:
     if call.count > 3:
         raise SYNTAX_ERROR
     if call.count == 2:
-        reply_random(call, set_at(call, 1))
+        reply_one_random_member(call, set_at(call, 1))
         return
     count = parse_signed_count(call, 2)
     reply_random_members(call, set_at(call, 1), count, False)

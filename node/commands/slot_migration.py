@@ -13,7 +13,7 @@ from ..dispatch.parts import NodeParts
 from ..dispatch.registry import command, since
 from ..dispatch.session import ClientKind, Session
 from ..errors import SYNTAX_ERROR, CommandError, wrong_arity
-from ..migration.coordinator import SlotMigration
+from ..migration.coordinator import SlotMigrationCoordinator
 from ..migration.handover import DURABILITY_MISMATCH_MESSAGE
 from ..migration.tasks import MigrationTasks
 from ..replication.state import Replication
@@ -24,10 +24,10 @@ from .arguments import parse_slot
 from .cluster_requests import CLUSTER_ADMIN_FLAGS, execute_cluster_request
 
 _NODE_ID_LENGTH: Final = 40
-_MARKS_STEP: Final = b"MARKS"
-_OWNER_STEP: Final = b"OWNER"
-_SHARD: Final = b"SHARD"
-_TASK: Final = b"TASK"
+_SYNCSLOTS_MARKS_KEYWORD: Final = b"MARKS"
+_SYNCSLOTS_OWNER_KEYWORD: Final = b"OWNER"
+_SHARD_KEYWORD: Final = b"SHARD"
+_TASK_KEYWORD: Final = b"TASK"
 _UNKNOWN_ARGUMENT: Final = CommandError(b"ERR unknown argument")
 
 SlotRanges = list[tuple[int, int]]
@@ -69,7 +69,7 @@ def _expand_ranges(ranges: SlotRanges) -> list[int]:
 )
 @since("9.0.0", "O(N) in the number of slots")
 def migrate_slots(
-    session: Session, args: list[bytes], cluster: Cluster, slot_migration: SlotMigration
+    session: Session, args: list[bytes], cluster: Cluster, slot_migration: SlotMigrationCoordinator
 ) -> bytes:
     """Starts migrating slots and their keys from this node to other nodes."""
     migration = slot_migration
@@ -86,7 +86,7 @@ def migrate_slots(
             raise SYNTAX_ERROR
         moves.append((ranges, _parse_target_node(cluster, args[index + 1])))
         index += 2
-    migration.start(moves)
+    migration.start_exports(moves)
     if cluster.planning is not None:
         cluster.planning.on_manual_change(None)
     return OK
@@ -97,10 +97,10 @@ def _check_slots_migratable(
     session: Session,
     slots: list[int],
     seen: set[int],
-    slot_migration: SlotMigration,
+    slot_migration: SlotMigrationCoordinator,
 ) -> None:
     """Raise an error if this node can't migrate the slots; otherwise add them to `seen`."""
-    table, my_id = cluster.view.table, cluster.view.my_id
+    table, my_id = cluster.routing_state.table, cluster.routing_state.my_id
     for slot in slots:
         if table.owner(slot) is None:
             raise CommandError(b"ERR Slot %d has no node served." % slot)
@@ -109,7 +109,7 @@ def _check_slots_migratable(
         raise CommandError(b"ERR Requested slots span multiple shards")
     if owners != {my_id}:
         raise CommandError(b"ERR Slots are not served by this node.")
-    exported = slot_migration.exported_slots()
+    exported = slot_migration.slots_being_exported()
     for slot in slots:
         if slot in exported:
             raise CommandError(b"ERR I am already migrating slot %d." % slot)
@@ -125,7 +125,7 @@ def _parse_target_node(cluster: Cluster, text: bytes) -> str:
     node = cluster.core.state.maybe_member(node_id)
     if node is None:
         raise CommandError(b"ERR Unknown node name: %b" % text)
-    if node_id == cluster.view.my_id:
+    if node_id == cluster.routing_state.my_id:
         raise CommandError(b"ERR Target node can not be this node.")
     if node.is_replica:
         raise CommandError(b"ERR Target node is not a primary.")
@@ -135,21 +135,21 @@ def _parse_target_node(cluster: Cluster, text: bytes) -> str:
 @command("CLUSTER GETSLOTMIGRATIONS", CLUSTER_ADMIN_FLAGS)
 @since("9.0.0")
 def get_slot_migrations(
-    session: Session, args: list[bytes], cluster: Cluster, slot_migration: SlotMigration
+    session: Session, args: list[bytes], cluster: Cluster, slot_migration: SlotMigrationCoordinator
 ) -> bytes:
     """Lists the active slot migrations and the latest finished ones."""
-    return session.encoder.encode([job.status_fields() for job in slot_migration.log.jobs])
+    return session.encoder.encode([job.status_fields() for job in slot_migration.job_log.jobs])
 
 
 @command("CLUSTER CANCELSLOTMIGRATIONS [ALL]", CLUSTER_ADMIN_FLAGS)
 @since("9.0.0", "O(N) in the number of moves")
 def cancel_slot_migrations(
-    session: Session, args: list[bytes], cluster: Cluster, slot_migration: SlotMigration
+    session: Session, args: list[bytes], cluster: Cluster, slot_migration: SlotMigrationCoordinator
 ) -> bytes:
     """Cancels all migrations of slots from this node."""
     if [arg.upper() for arg in args[2:]] not in ([], [b"ALL"]):
         raise SYNTAX_ERROR
-    if not slot_migration.cancel_all():
+    if not slot_migration.cancel_all_exports():
         raise CommandError(b"ERR No migrations ongoing")
     return OK
 
@@ -224,7 +224,11 @@ def _parse_and_merge_ranges(args: list[bytes]) -> SlotRanges:
 def sync_slots(session: Session, args: list[bytes], cluster: Cluster, parts: NodeParts) -> bytes:
     """Transfers slots between nodes; not for clients."""
     name = args[2].upper()
-    if session.context.clock.is_replaying and name not in (_MARKS_STEP, _OWNER_STEP, _SHARD):
+    if session.context.clock.is_replaying and name not in (
+        _SYNCSLOTS_MARKS_KEYWORD,
+        _SYNCSLOTS_OWNER_KEYWORD,
+        _SHARD_KEYWORD,
+    ):
         # While importing slots, a Valkey primary propagates everything that the source sends. A
         # replica only needs the keys, so ignore the other steps.
         return OK
@@ -244,7 +248,7 @@ def _parse_job_args(args: Sequence[bytes]) -> tuple[dict[bytes, str], SlotRanges
         if arg == b"SLOTSRANGE" and not ranges:
             ranges, index = _parse_slot_ranges(list(args), index + 1)
         elif (
-            arg in (b"SOURCE", b"TARGET", b"NAME", _TASK, _SHARD)
+            arg in (b"SOURCE", b"TARGET", b"NAME", _TASK_KEYWORD, _SHARD_KEYWORD)
             and arg not in names
             and index + 1 < len(args)
             and len(args[index + 1]) == _NODE_ID_LENGTH
@@ -266,7 +270,9 @@ def _syncslots_export(
     try:
         # Validate the names now: they are written to a durable shard's log, and its members reject
         # malformed records.
-        target, name, task_id = (parse_id(names[arg]) for arg in (b"TARGET", b"NAME", _TASK))
+        target, name, task_id = (
+            parse_id(names[arg]) for arg in (b"TARGET", b"NAME", _TASK_KEYWORD)
+        )
     except (KeyError, ValueError):
         raise SYNTAX_ERROR from None
     tasks.start_export(ranges, _parse_target_node(cluster, target.encode()), name, task_id)
@@ -276,31 +282,39 @@ def _syncslots_export(
 
 
 def _syncslots_establish(
-    session: Session, args: list[bytes], cluster: Cluster, slot_migration: SlotMigration
+    session: Session, args: list[bytes], cluster: Cluster, slot_migration: SlotMigrationCoordinator
 ) -> bytes:
     names, ranges = _parse_job_args(args)
     source_id = names.get(b"SOURCE")
     if source_id is None:
         raise SYNTAX_ERROR
-    if cluster.shard.is_enabled != (_SHARD in names):
+    if cluster.durable_shard.is_durable_mode_on != (_SHARD_KEYWORD in names):
         raise CommandError(f"ERR {DURABILITY_MISMATCH_MESSAGE}".encode())
     if cluster.core.state.maybe_member(source_id) is None:
         raise CommandError(b"ERR Target node does not know the source node")
-    if source_id == cluster.view.my_id:
+    if source_id == cluster.routing_state.my_id:
         raise CommandError(b"ERR Source node is target node itself")
     name = names[b"NAME"]
-    slot_migration.establish_import(session, name, source_id, ranges, is_requested=_TASK in names)
-    return bulk(cluster.shard.shard_id.encode()) if cluster.shard.is_enabled else OK
+    slot_migration.establish_import(
+        session, name, source_id, ranges, is_requested=_TASK_KEYWORD in names
+    )
+    return (
+        bulk(cluster.durable_shard.shard_id.encode())
+        if cluster.durable_shard.is_durable_mode_on
+        else OK
+    )
 
 
-def _syncslots_keys(session: Session, args: list[bytes], slot_migration: SlotMigration) -> bytes:
-    return slot_migration.receive(session, args[3:])
+def _syncslots_keys(
+    session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
+) -> bytes:
+    return slot_migration.import_chunk(session, args[3:])
 
 
-def _syncslots_replicate(
+def _syncslots_wait_for_replicas(
     session: Session,
     args: list[bytes],
-    slot_migration: SlotMigration,
+    slot_migration: SlotMigrationCoordinator,
     replication: Replication,
     cluster: Cluster,
 ) -> bytes:
@@ -322,32 +336,42 @@ def _parse_epoch(args: list[bytes]) -> int:
     return epoch
 
 
-def _syncslots_reserve(session: Session, args: list[bytes], slot_migration: SlotMigration) -> bytes:
-    slot_migration.accept_epoch(session, _parse_epoch(args))
+def _syncslots_reserve_epoch(
+    session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
+) -> bytes:
+    slot_migration.reserve_source_epoch(session, _parse_epoch(args))
     return OK
 
 
-def _syncslots_prepare(session: Session, args: list[bytes], slot_migration: SlotMigration) -> bytes:
-    return integer(slot_migration.propose_epoch(session))
+def _syncslots_propose_epoch(
+    session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
+) -> bytes:
+    return integer(slot_migration.choose_and_reserve_epoch(session))
 
 
-def _syncslots_ack(session: Session, args: list[bytes], slot_migration: SlotMigration) -> bytes:
+def _syncslots_ack(
+    session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
+) -> bytes:
     slot_migration.start_valkey_import(session)
     return b""
 
 
-def _syncslots_finish(session: Session, args: list[bytes], slot_migration: SlotMigration) -> bytes:
-    slot_migration.take(session, _parse_epoch(args))
+def _syncslots_finish(
+    session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
+) -> bytes:
+    slot_migration.take_slots(session, _parse_epoch(args))
     return OK
 
 
-def _syncslots_status(session: Session, args: list[bytes], slot_migration: SlotMigration) -> bytes:
+def _syncslots_status(
+    session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
+) -> bytes:
     names, ranges = _parse_job_args(args)
     outcome = slot_migration.final_outcome(names[b"NAME"], _expand_ranges(ranges))
     return bulk(outcome.encode())
 
 
-def _syncslots_marks(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
+def _syncslots_open_slot_marks(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Process the migration marks that a primary sends to its replicas."""
     request = parse_open_slots(args[3:])
     if session.kind is not ClientKind.MASTER or request is None:
@@ -355,7 +379,7 @@ def _syncslots_marks(session: Session, args: list[bytes], cluster: Cluster) -> b
     return execute_cluster_request(session, request, cluster)
 
 
-def _syncslots_owner(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
+def _syncslots_new_owner(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Process `OWNER node-id epoch slots`, with which a primary reports slots that it gave up."""
     epoch = parse_integer(args[4]) if len(args) == 6 else None
     if session.kind is not ClientKind.MASTER or epoch is None:
@@ -368,12 +392,12 @@ def _syncslots_owner(session: Session, args: list[bytes], cluster: Cluster) -> b
     return execute_cluster_request(session, request, cluster)
 
 
-def _syncslots_shard(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
+def _syncslots_shard_record(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Process a log record of the durable shard that this replica belongs to."""
     if session.kind is not ClientKind.MASTER:
         raise SYNTAX_ERROR
     try:
-        cluster.shard.on_shard_record(args)
+        cluster.durable_shard.on_shard_record(args)
     except ValueError as failure:
         raise CommandError(f"ERR Invalid shard record: {failure}".encode()) from None
     return OK
@@ -384,12 +408,12 @@ _SYNCSLOTS_HANDLERS: Final[dict[bytes, Callable[..., bytes]]] = {
     b"ESTABLISH": _syncslots_establish,
     b"ACK": _syncslots_ack,
     b"KEYS": _syncslots_keys,
-    b"REPLICATE": _syncslots_replicate,
-    b"RESERVE": _syncslots_reserve,
-    b"PREPARE": _syncslots_prepare,
+    b"REPLICATE": _syncslots_wait_for_replicas,
+    b"RESERVE": _syncslots_reserve_epoch,
+    b"PREPARE": _syncslots_propose_epoch,
     b"FINISH": _syncslots_finish,
     b"STATUS": _syncslots_status,
-    _MARKS_STEP: _syncslots_marks,
-    _OWNER_STEP: _syncslots_owner,
-    _SHARD: _syncslots_shard,
+    _SYNCSLOTS_MARKS_KEYWORD: _syncslots_open_slot_marks,
+    _SYNCSLOTS_OWNER_KEYWORD: _syncslots_new_owner,
+    _SHARD_KEYWORD: _syncslots_shard_record,
 }

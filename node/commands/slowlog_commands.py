@@ -8,12 +8,12 @@ from ..dispatch.session import Session
 from ..errors import CommandError, subcommand_syntax_error
 from ..resp.encoder import OK, integer
 from ..values.numbers import parse_integer
-from .containers import declare_container_command
+from .container_commands import declare_container_command
 
-_FLAGS = "admin loading stale"
-_COUNT_DEFAULT: Final = 10
+_SUBCOMMAND_FLAGS = "admin loading stale"
+_ENTRY_COUNT_DEFAULT: Final = 10
 
-_BAD_TYPE: Final = CommandError(
+_BAD_LOG_TYPE_ERROR: Final = CommandError(
     b"ERR type should be one of the following: slow, large-request, large-reply"
 )
 
@@ -22,7 +22,7 @@ declare_container_command(
 )
 
 
-@command("SLOWLOG GET [count]", _FLAGS)
+@command("SLOWLOG GET [count]", _SUBCOMMAND_FLAGS)
 @since(
     "2.2.12",
     "O(N) in the number of entries returned",
@@ -32,8 +32,8 @@ def slowlog_get(session: Session, args: list[bytes]) -> bytes:
     """Returns the latest entries: ID, time, microseconds, request, client and its name."""
     if len(args) > 3:
         raise subcommand_syntax_error("SLOWLOG", args[1])
-    count = _parse_count(args[2]) if len(args) == 3 else _COUNT_DEFAULT
-    return _encode_entries(session, session.context.request_stats.slow, count)
+    count = _parse_count(args[2]) if len(args) == 3 else _ENTRY_COUNT_DEFAULT
+    return _encode_entries(session, session.context.request_stats.slow_log, count)
 
 
 def _parse_count(arg: bytes) -> int:
@@ -52,14 +52,14 @@ def _encode_entries(session: Session, log: CommandLog, count: int) -> bytes:
     )
 
 
-@command("SLOWLOG LEN", _FLAGS)
+@command("SLOWLOG LEN", _SUBCOMMAND_FLAGS)
 @since("2.2.12", tips="request_policy:all_nodes response_policy:agg_sum nondeterministic_output")
 def slowlog_len(session: Session, args: list[bytes]) -> bytes:
     """Returns the number of entries."""
-    return integer(len(session.context.request_stats.slow))
+    return integer(len(session.context.request_stats.slow_log))
 
 
-@command("SLOWLOG RESET", _FLAGS)
+@command("SLOWLOG RESET", _SUBCOMMAND_FLAGS)
 @since(
     "2.2.12",
     "O(N) in the number of entries",
@@ -67,7 +67,7 @@ def slowlog_len(session: Session, args: list[bytes]) -> bytes:
 )
 def slowlog_reset(session: Session, args: list[bytes]) -> bytes:
     """Deletes all entries."""
-    session.context.request_stats.slow.clear()
+    session.context.request_stats.slow_log.clear()
     return OK
 
 
@@ -82,19 +82,19 @@ declare_container_command(
 )
 
 
-def _log_by_type(session: Session, arg: bytes) -> CommandLog:
+def _command_log_for_type(session: Session, arg: bytes) -> CommandLog:
     logs = session.context.request_stats
     match arg.lower():
         case b"slow":
-            return logs.slow
+            return logs.slow_log
         case b"large-request":
-            return logs.large_requests
+            return logs.large_request_log
         case b"large-reply":
-            return logs.large_replies
-    raise _BAD_TYPE
+            return logs.large_reply_log
+    raise _BAD_LOG_TYPE_ERROR
 
 
-@command("COMMANDLOG GET count type:oneof(SLOW|LARGE-REQUEST|LARGE-REPLY)", _FLAGS)
+@command("COMMANDLOG GET count type:oneof(SLOW|LARGE-REQUEST|LARGE-REPLY)", _SUBCOMMAND_FLAGS)
 @since(
     "8.1.0",
     "O(N) in the number of entries returned",
@@ -103,17 +103,17 @@ def _log_by_type(session: Session, arg: bytes) -> CommandLog:
 def commandlog_get(session: Session, args: list[bytes]) -> bytes:
     """Returns the latest entries of a log, like SLOWLOG GET."""
     count = _parse_count(args[2])
-    return _encode_entries(session, _log_by_type(session, args[3]), count)
+    return _encode_entries(session, _command_log_for_type(session, args[3]), count)
 
 
-@command("COMMANDLOG LEN type:oneof(SLOW|LARGE-REQUEST|LARGE-REPLY)", _FLAGS)
+@command("COMMANDLOG LEN type:oneof(SLOW|LARGE-REQUEST|LARGE-REPLY)", _SUBCOMMAND_FLAGS)
 @since("8.1.0", tips="request_policy:all_nodes response_policy:agg_sum nondeterministic_output")
 def commandlog_len(session: Session, args: list[bytes]) -> bytes:
     """Returns the number of entries in a log."""
-    return integer(len(_log_by_type(session, args[2])))
+    return integer(len(_command_log_for_type(session, args[2])))
 
 
-@command("COMMANDLOG RESET type:oneof(SLOW|LARGE-REQUEST|LARGE-REPLY)", _FLAGS)
+@command("COMMANDLOG RESET type:oneof(SLOW|LARGE-REQUEST|LARGE-REPLY)", _SUBCOMMAND_FLAGS)
 @since(
     "8.1.0",
     "O(N) in the number of entries",
@@ -121,5 +121,5 @@ def commandlog_len(session: Session, args: list[bytes]) -> bytes:
 )
 def commandlog_reset(session: Session, args: list[bytes]) -> bytes:
     """Deletes all entries of a log."""
-    _log_by_type(session, args[2]).clear()
+    _command_log_for_type(session, args[2]).clear()
     return OK

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from ...slots.hashing import key_slot
-from ...slots.keyspec import one_key, unknown_keys, with_custom_finder
+from ...slots.keyspec import single_key_spec, unknown_key_spec, with_custom_finder
 from ..core import in_core
 from ..core.call.call import Call, parse_int_or_raise
 from ..core.types.sorting import (
@@ -42,7 +42,7 @@ _SORT_SYNTAX: Final = (
 _OPTION_ARG_COUNTS: Final = {b"LIMIT": 3, b"GET": 2, b"BY": 2}
 
 
-def _destination_positions(args: Sequence[bytes]) -> Sequence[int]:
+def _store_key_positions(args: Sequence[bytes]) -> Sequence[int]:
     """Return the position of the key after the last STORE option, if any."""
     found: list[int] = []
     position = 2
@@ -56,13 +56,13 @@ def _destination_positions(args: Sequence[bytes]) -> Sequence[int]:
     return found
 
 
-_SOURCE_KEY_SPEC: Final = one_key(1, "RO", "ACCESS")
-_PATTERN_KEY_SPEC: Final = unknown_keys(
+_SOURCE_KEY_SPEC: Final = single_key_spec(1, "RO", "ACCESS")
+_PATTERN_KEY_SPEC: Final = unknown_key_spec(
     "RO", "ACCESS", notes="For BY and GET: the keys are only known while sorting."
 )
 _STORE_KEY_SPEC: Final = with_custom_finder(
-    unknown_keys("OW", "UPDATE", notes="For STORE, which may be anywhere in the command."),
-    _destination_positions,
+    unknown_key_spec("OW", "UPDATE", notes="For STORE, which may be anywhere in the command."),
+    _store_key_positions,
 )
 
 
@@ -81,9 +81,9 @@ def _run_sort(call: Call, may_store: bool) -> None:
         elif call.is_option(index, b"ALPHA"):
             is_alphabetic = True
         elif call.is_option(index, b"LIMIT") and remaining > 1:
-            offset, limit, arg_count = call.integer(index + 1), call.integer(index + 2), 3
+            offset, limit, arg_count = call.int_arg(index + 1), call.int_arg(index + 2), 3
         elif call.is_option(index, b"GET") and remaining:
-            call.remember(index + 1)
+            call.remember_arg(index + 1)
             arg_count = 2
         elif call.is_option(index, b"BY") and remaining:
             by, arg_count = index + 1, 2
@@ -101,14 +101,14 @@ def _run_sort(call: Call, may_store: bool) -> None:
         # Sets have no order, but the result must be the same on all nodes.
         is_unsorted, is_alphabetic, by = False, True, 0
     if not is_unsorted:
-        rows.read(0, rows.size)
+        rows.load_range(0, rows.size)
         _sort_rows(call, rows, by, is_alphabetic, is_descending, destination > 0)
     else:
         if is_descending and not rows.is_set:
-            rows.read(rows.size - stop, rows.size - start)
+            rows.load_range(rows.size - stop, rows.size - start)
             rows.reverse()
         else:
-            rows.read(start, stop)
+            rows.load_range(start, stop)
         start, stop = 0, rows.count
     if destination:
         _store_sorted(call, rows, start, stop, destination)
@@ -125,14 +125,14 @@ def _sort_rows(
     compares_bytewise: bool,
 ) -> None:
     if by and is_alphabetic and not rows.is_list:
-        rows.order(is_descending)
+        rows.sort(is_descending)
     for index in range(rows.count):
-        element = rows.text(index)
+        element = rows.element_at(index)
         text = element
         is_missing: bool = False
         if by:
             text = lookup_by_pattern(call, call.arg(by), element)
-            is_missing = call.is_missing
+            is_missing = call.is_key_missing
         if is_alphabetic:
             # As in Redis, compare bytewise when storing the result, and otherwise as C strings,
             # like a locale-aware comparison.
@@ -144,17 +144,17 @@ def _sort_rows(
             if weight != weight:
                 raise _WEIGHT_NOT_A_DOUBLE
             rows.set_weight(index, weight, element)
-    rows.order(is_descending)
+    rows.sort(is_descending)
 
 
 def _reply_sorted(call: Call, rows: SortRows, start: int, stop: int) -> None:
     call.reply_array((stop - start) * max(call.remembered_count, 1))
     for index in range(start, stop):
         if not call.remembered_count:
-            call.reply_bulk(rows.text(index))
+            call.reply_bulk(rows.element_at(index))
         for number in range(call.remembered_count):
-            text = lookup_by_pattern(call, call.remembered(number), rows.text(index))
-            if call.is_missing:
+            text = lookup_by_pattern(call, call.remembered_arg(number), rows.element_at(index))
+            if call.is_key_missing:
                 call.reply_null()
             else:
                 call.reply_bulk(text)
@@ -164,13 +164,15 @@ def _store_sorted(call: Call, rows: SortRows, start: int, stop: int, destination
     result = new_list(call)
     for index in range(start, stop):
         if not call.remembered_count:
-            result.push(rows.text(index), False)
+            result.push(rows.element_at(index), False)
         for number in range(call.remembered_count):
-            result.push(lookup_by_pattern(call, call.remembered(number), rows.text(index)), False)
-    result.expect(0, 0)
+            result.push(
+                lookup_by_pattern(call, call.remembered_arg(number), rows.element_at(index)), False
+            )
+    result.prepare_encoding(0, 0)
     call.reply_integer(result.size)
     if result.size:
-        call.replace(destination, result, "l", b"sortstore", result.size)
+        call.store_collection(destination, result, "l", b"sortstore", result.size)
     else:
         call.delete(destination, b"del")
 
@@ -199,7 +201,7 @@ def _sort_ro_in_core(call: Call) -> None:
 @since("1.0.0", "O(N+M*log(M)) for N elements of which M are returned")
 def sort(session: Session, args: list[bytes], gate: Gate) -> bytes:
     """Sorts the elements of a list, a set or a sorted set; returns or stores the result."""
-    _check_patterns(session, args, gate.commands[b"SORT"])
+    _check_by_and_get_patterns(session, args, gate.commands_by_original_name[b"SORT"])
     return _sort_in_core(session, args)
 
 
@@ -214,18 +216,18 @@ def sort(session: Session, args: list[bytes], gate: Gate) -> bytes:
 @since("7.0.0", "O(N+M*log(M)) for N elements of which M are returned")
 def sort_ro(session: Session, args: list[bytes], gate: Gate) -> bytes:
     """Sorts the elements of a list, a set or a sorted set; stores nothing."""
-    _check_patterns(session, args, gate.commands[b"SORT_RO"])
+    _check_by_and_get_patterns(session, args, gate.commands_by_original_name[b"SORT_RO"])
     return _sort_ro_in_core(session, args)
 
 
-def _check_patterns(session: Session, args: list[bytes], sort_command: Command) -> None:
+def _check_by_and_get_patterns(session: Session, args: list[bytes], sort_command: Command) -> None:
     """Reject patterns that could refer to other slots or to keys the client can't read.
 
     The core skips this check, so it only runs SORT directly outside cluster mode, for clients that
     may read all keys.
     """
     is_clustered = session.context.config.cluster_enabled
-    if session.account.is_unrestricted and not is_clustered:
+    if session.acl_user.is_unrestricted and not is_clustered:
         return
     for option, option_args in parse_options(
         args, 2, ASC=0, DESC=0, ALPHA=0, LIMIT=2, STORE=1, BY=1, GET=1
@@ -244,7 +246,7 @@ def _check_patterns(session: Session, args: list[bytes], sort_command: Command) 
                 b"ERR %b option of SORT denied in Cluster mode when keys formed by the pattern may "
                 b"be in different slots." % option.encode()
             )
-        if not session.account.may_read_any_key(sort_command, args, session.db.index):
+        if not session.acl_user.may_read_undeclared_keys(sort_command, args, session.db.index):
             raise CommandError(
                 b"ERR %b option of SORT denied due to insufficient ACL permissions."
                 % option.encode()

@@ -2,26 +2,26 @@
 
 from typing import Final
 
-from ...slots.keyspec import key_range, one_key
+from ...slots.keyspec import key_range_spec, single_key_spec
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..errors import NOT_AN_INTEGER, SYNTAX_ERROR, CommandError
 from ..features.blocking import parse_milliseconds_timeout
 from ..features.leases import Leases
 from ..resp.encoder import OK, ONE, ZERO, array, bulk, integer
-from ..sources.loads import SourceLoads, declare_client_source
+from ..sources.loads import SourceLoads, declare_source_from_client
 from ..sources.write_behind import WriteBehindQueue
 from ..sources.write_through import SaveConfirmations
 from ..values.numbers import parse_integer
-from .containers import declare_container_command
+from .container_commands import declare_container_command
 from .strings import parse_expiry_ms
 
 _SINCE_VERSION: Final = "0.1.0"
-_ERROR_BYTES_MAX: Final = 500
+_ERROR_MESSAGE_BYTES_MAX: Final = 500
 #: The TTL of a loaded value that exceeds the memory limit: just long enough for the waiting clients
 #: to read it.
 _OVER_MEMORY_LIMIT_TTL_MS: Final = 1_000
-_STUCK_COUNT_DEFAULT: Final = 100
+_STUCK_CHANGES_LISTED_DEFAULT: Final = 100
 
 declare_container_command(
     "SOURCE", "Loads missing keys from a database", _SINCE_VERSION, _SINCE_VERSION, group="string"
@@ -54,7 +54,7 @@ def source_serve(session: Session, args: list[bytes], loads: SourceLoads) -> byt
         else:
             break
         index += 2
-    sources = [declare_client_source(loads, text, wait_ms) for text in args[index:]]
+    sources = [declare_source_from_client(loads, text, wait_ms) for text in args[index:]]
     work = loads.assign_keys(session, sources, count)
     if work:
         return array([array([bulk(key), bulk(token)]) for key, token in work])
@@ -66,7 +66,7 @@ def source_serve(session: Session, args: list[bytes], loads: SourceLoads) -> byt
 @command(
     "SOURCE FILL key token milliseconds [value]",
     "write admin",
-    (one_key(2, "OW", "UPDATE"),),
+    (single_key_spec(2, "OW", "UPDATE"),),
 )
 @since(_SINCE_VERSION)
 def source_fill(session: Session, args: list[bytes], loads: SourceLoads, leases: Leases) -> bytes:
@@ -77,8 +77,8 @@ def source_fill(session: Session, args: list[bytes], loads: SourceLoads, leases:
     now_ms = session.context.clock.now_ms
     expire_at_ms = parse_expiry_ms(args[4], b"PX", now_ms, b"source|fill")
     if len(args) == 5:
-        return ONE if loads.settle(key, token, b"", expire_at_ms - now_ms) else ZERO
-    if not leases.give_back((0, key), token):
+        return ONE if loads.finish_without_value(key, token, b"", expire_at_ms - now_ms) else ZERO
+    if not leases.release((0, key), token):
         return ZERO
     keyspace = session.context.keyspace
     budget = keyspace.budget
@@ -87,19 +87,19 @@ def source_fill(session: Session, args: list[bytes], loads: SourceLoads, leases:
     db = keyspace.database(0)
     db.set(key, args[5])
     db.expire_at(key, expire_at_ms)
-    db.changed(key, "$", b"loaded")
+    db.record_change(key, "$", b"loaded")
     db.effects.propagate_instead(0, (b"SET", key, args[5], b"PXAT", b"%d" % expire_at_ms))
     return ONE
 
 
-@command("SOURCE FAIL key token milliseconds error", "admin", (one_key(2, "RO"),))
+@command("SOURCE FAIL key token milliseconds error", "admin", (single_key_spec(2, "RO"),))
 @since(_SINCE_VERSION)
 def source_fail(session: Session, args: list[bytes], loads: SourceLoads) -> bytes:
     """Reports that a key failed to load; clients receive the error for the given time."""
     now_ms = session.context.clock.now_ms
     ttl_ms = parse_expiry_ms(args[4], b"PX", now_ms, b"source|fail") - now_ms
     reason = b"LOADFAILED " + _single_line_error(args[5])
-    return ONE if loads.settle(args[2], args[3], reason, ttl_ms) else ZERO
+    return ONE if loads.finish_without_value(args[2], args[3], reason, ttl_ms) else ZERO
 
 
 @command(
@@ -150,7 +150,7 @@ def source_saved(session: Session, args: list[bytes], unsaved: WriteBehindQueue)
         raise SYNTAX_ERROR
     ttls = [*map(_parse_non_negative, args[4::3])]
     session.db.effects.propagate_instead(0)
-    unsaved.saved(session, zip(args[2::3], args[3::3], ttls, strict=True))
+    unsaved.mark_saved(session, zip(args[2::3], args[3::3], ttls, strict=True))
     return OK
 
 
@@ -159,7 +159,9 @@ def source_saved(session: Session, args: list[bytes], unsaved: WriteBehindQueue)
 def source_refused(session: Session, args: list[bytes], unsaved: WriteBehindQueue) -> bytes:
     """Reports that the database rejected changes; they are retried after the given time."""
     session.db.effects.propagate_instead(0)
-    unsaved.postpone(session, args[4:], _parse_non_negative(args[2]), _single_line_error(args[3]))
+    unsaved.postpone_rejected(
+        session, args[4:], _parse_non_negative(args[2]), _single_line_error(args[3])
+    )
     return OK
 
 
@@ -167,11 +169,11 @@ def source_refused(session: Session, args: list[bytes], unsaved: WriteBehindQueu
 @since(_SINCE_VERSION, "O(N), N slots")
 def source_stuck(session: Session, args: list[bytes], unsaved: WriteBehindQueue) -> bytes:
     """Lists the key, value and error of changes that the database rejected."""
-    count = _parse_non_negative(args[2]) if len(args) > 2 else _STUCK_COUNT_DEFAULT
+    count = _parse_non_negative(args[2]) if len(args) > 2 else _STUCK_CHANGES_LISTED_DEFAULT
     return array([array([*map(bulk, each)]) for each in unsaved.rejected_changes(session, count)])
 
 
-@command("SOURCE DISCARD key...", "write admin", (key_range(2, "RM", "DELETE"),))
+@command("SOURCE DISCARD key...", "write admin", (key_range_spec(2, "RM", "DELETE"),))
 @since(_SINCE_VERSION, "O(N), N keys")
 def source_discard(session: Session, args: list[bytes], unsaved: WriteBehindQueue) -> bytes:
     """Discards unsaved changes; the next read loads the old row from the database."""
@@ -180,23 +182,23 @@ def source_discard(session: Session, args: list[bytes], unsaved: WriteBehindQueu
     return integer(discarded)
 
 
-@command("SOURCE FORGET key...", "write admin", (key_range(2, "RM", "DELETE"),))
+@command("SOURCE FORGET key...", "write admin", (key_range_spec(2, "RM", "DELETE"),))
 @since(_SINCE_VERSION, "O(N), N keys")
 def source_forget(session: Session, args: list[bytes]) -> bytes:
     """Invalidates cached keys without deleting their rows; the next read reloads them."""
     forgotten = 0
     for key in args[2:]:
-        if session.db.lookup_no_touch(key) is not None and session.db.remove(key):
-            session.db.changed(key, "g", b"del")
+        if session.db.lookup_no_touch(key) is not None and session.db.remove_even_if_expired(key):
+            session.db.record_change(key, "g", b"del")
             forgotten += 1
         else:
-            session.db.effects.on_missed_delete(session.db.index, key)
+            session.db.effects.on_delete_of_missing_key(session.db.index, key)
     session.db.effects.propagate_instead(session.db.index, (b"DEL", *args[2:]))
     return integer(forgotten)
 
 
 def _single_line_error(error: bytes) -> bytes:
-    return b" ".join(error[:_ERROR_BYTES_MAX].split())
+    return b" ".join(error[:_ERROR_MESSAGE_BYTES_MAX].split())
 
 
 def _parse_non_negative(arg: bytes) -> int:
@@ -217,8 +219,8 @@ def source_list(session: Session, args: list[bytes], loads: SourceLoads) -> byte
                 "workers": loads.count_workers(source),
                 "waiting": len(source.pending_keys),
                 "loads": source.load_count,
-                "absent": source.absent,
-                "failed": source.failed,
+                "absent": source.not_found_count,
+                "failed": source.failure_count,
             }
             for source in loads.sources.values()
         ]

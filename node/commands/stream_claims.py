@@ -19,7 +19,7 @@ from ..values.streamids import (
     StreamId,
     maybe_parse_id,
     parse_id,
-    parse_start,
+    parse_range_start,
 )
 from .arguments import parse_options
 from .stream_support import (
@@ -34,12 +34,12 @@ from .stream_support import (
 
 command = command_group("stream")
 
-_IDS_MAX: Final = 2**31 - 1
+_XNACK_IDS_MAX: Final = 2**31 - 1
 
-_AUTOCLAIM_COUNT: Final = 100
+_AUTOCLAIM_COUNT_DEFAULT: Final = 100
 _AUTOCLAIM_COUNT_MAX: Final = (2**63 - 1) // 16
 #: XAUTOCLAIM examines at most COUNT times this many pending entries.
-_ATTEMPTS_PER_ENTRY: Final = 10
+_AUTOCLAIM_SCAN_FACTOR: Final = 10
 
 
 class _ClaimBatch:
@@ -57,12 +57,12 @@ class _ClaimBatch:
         self._key = key
         self._stream = stream
         self._group = group
-        self._commands: list[list[bytes]] = []
+        self._commands_to_propagate: list[list[bytes]] = []
         #: Whether replicas don't have the consumer yet. They create it implicitly when an entry is
         #: assigned to it.
         self._is_consumer_unreplicated = False
         #: If no consumer name is given, the entries are released to the group.
-        self.consumer: Consumer = group.released_owner
+        self.consumer: Consumer = group.xnack_placeholder
         if name is not None:
             self.consumer, self._is_consumer_unreplicated = get_or_create_consumer(
                 session.db, key, stream, group, name
@@ -73,34 +73,36 @@ class _ClaimBatch:
     ) -> None:
         effects = self._db.effects
         effects.dirty += 1
-        if effects.observed:
+        if effects.has_consumers:
             claim = xclaim_command(
                 *(self._key, self._group, entry_id),
                 owner=owner.name,
                 delivery_time_ms=delivery_time_ms,
                 count=count,
             )
-            self._commands.append(claim)
+            self._commands_to_propagate.append(claim)
             if owner is self.consumer:
                 self._is_consumer_unreplicated = False
 
-    def drop(self, entry_id: StreamId) -> None:
+    def drop_deleted_entry(self, entry_id: StreamId) -> None:
         """Remove a pending entry whose stream entry was deleted."""
         group = self._group
-        group.find(entry_id)
-        self._record_claim(entry_id, group.owner, group.delivered_at_ms, group.delivery_count)
+        group.select_pending(entry_id)
+        self._record_claim(
+            entry_id, group.current_entry_owner, group.delivered_at_ms, group.delivery_count
+        )
         self._stream.acknowledge(group, entry_id)
 
-    def take(self, entry_id: StreamId, delivery_time_ms: int, count: int) -> None:
+    def claim_entry(self, entry_id: StreamId, delivery_time_ms: int, count: int) -> None:
         """Assign an entry to the consumer, with the given delivery time and count."""
         self._stream.assign_pending(self._group, entry_id, self.consumer, delivery_time_ms, count)
         self.consumer.active_time_ms = self._db.clock.now_ms
         self._record_claim(entry_id, self.consumer, delivery_time_ms, count)
 
-    def finish(self, *, last_id_changed: bool = False) -> None:
+    def propagate_changes(self, *, last_id_changed: bool = False) -> None:
         """Propagate the changes. `last_id_changed` indicates that the group's last ID changed."""
         db = self._db
-        commands = self._commands
+        commands = self._commands_to_propagate
         if last_id_changed and not commands:
             db.effects.dirty += 1
             commands.append(xgroup_setid_command(self._key, self._group))
@@ -108,7 +110,7 @@ class _ClaimBatch:
             commands.append(create_consumer_command(self._key, self._group, self.consumer.name))
         if commands:
             db.record_modification(self._key)
-        db.remeasure(self._key)
+        db.update_collection_size(self._key)
         db.effects.propagate_instead(db.index, *commands)
 
 
@@ -191,11 +193,11 @@ def xclaim(session: Session, args: list[bytes]) -> bytes:
     claims = _ClaimBatch(session, key, stream, group, None if is_nack else args[3])
     replies: list[bytes] = []
     for entry_id in ids:
-        is_pending = group.find(entry_id)
+        is_pending = group.select_pending(entry_id)
         entries = stream.range(entry_id, entry_id)
         if not entries:
             if is_pending:
-                claims.drop(entry_id)
+                claims.drop_deleted_entry(entry_id)
             continue
         count = 1
         if is_pending:
@@ -208,9 +210,9 @@ def xclaim(session: Session, args: list[bytes]) -> bytes:
             count = options.delivery_count
         elif not options.only_ids:
             count = min(count + 1, DELIVERY_COUNT_MAX)
-        claims.take(entry_id, options.delivery_time_ms, count)
+        claims.claim_entry(entry_id, options.delivery_time_ms, count)
         replies.append(id_reply(entry_id) if options.only_ids else entry_reply(entries[0]))
-    claims.finish(last_id_changed=last_id_changed)
+    claims.propagate_changes(last_id_changed=last_id_changed)
     return array(replies)
 
 
@@ -225,8 +227,8 @@ def xautoclaim(session: Session, args: list[bytes]) -> bytes:
     idle_min_ms = parse_integer(args[4])
     if idle_min_ms is None:
         raise CommandError(b"ERR Invalid min-idle-time argument for XAUTOCLAIM")
-    start = parse_start(args[5])
-    count = _AUTOCLAIM_COUNT
+    start = parse_range_start(args[5])
+    count = _AUTOCLAIM_COUNT_DEFAULT
     only_ids = False
     for option, option_args in parse_options(args, 6, COUNT=1, JUSTID=0):
         if option == "JUSTID":
@@ -241,14 +243,14 @@ def xautoclaim(session: Session, args: list[bytes]) -> bytes:
     now_ms = session.context.clock.now_ms
     replies: list[bytes] = []
     deleted: list[bytes] = []
-    group.seek(start, LARGEST_ID)
-    for _ in range(count * _ATTEMPTS_PER_ENTRY):
-        if len(replies) + len(deleted) == count or not group.step():
+    group.seek_pending(start, LARGEST_ID)
+    for _ in range(count * _AUTOCLAIM_SCAN_FACTOR):
+        if len(replies) + len(deleted) == count or not group.next_pending():
             break
-        entry_id, deliveries = group.pending_id, group.delivery_count
+        entry_id, deliveries = group.current_pending_id, group.delivery_count
         entries = stream.range(entry_id, entry_id)
         if not entries:
-            claims.drop(entry_id)
+            claims.drop_deleted_entry(entry_id)
             deleted.append(id_reply(entry_id))
             continue
         if idle_min_ms > 0 and now_ms - group.delivered_at_ms < idle_min_ms:
@@ -258,9 +260,9 @@ def xautoclaim(session: Session, args: list[bytes]) -> bytes:
         else:
             deliveries = min(deliveries + 1, DELIVERY_COUNT_MAX)
             replies.append(entry_reply(entries[0]))
-        claims.take(entry_id, now_ms, deliveries)
-    cursor = group.pending_id if group.step() else 0
-    claims.finish()
+        claims.claim_entry(entry_id, now_ms, deliveries)
+    cursor = group.current_pending_id if group.next_pending() else 0
+    claims.propagate_changes()
     return array([id_reply(cursor), array(replies), array(deleted)])
 
 
@@ -290,7 +292,7 @@ def _parse_xnack_args(args: list[bytes]) -> tuple[list[StreamId], int | None, bo
             if number < 0:
                 raise CommandError(b"ERR Invalid RETRYCOUNT value, must be >= 0")
             delivery_count = number
-        elif number is None or not 0 < number <= _IDS_MAX:
+        elif number is None or not 0 < number <= _XNACK_IDS_MAX:
             raise CommandError(b"ERR numids must be a positive integer")
         elif number > len(args) - position:
             raise CommandError(b"ERR number of IDs doesn't match numids")
@@ -320,7 +322,7 @@ def xnack(session: Session, args: list[bytes]) -> bytes:
     released_count = 0
     for entry_id in ids:
         count = 0
-        if group.find(entry_id):
+        if group.select_pending(entry_id):
             # With SILENT, the delivery doesn't count.
             count = max(group.delivery_count - (mode == b"SILENT"), 0)
         elif not (is_forced and stream.has_entry(entry_id)):
@@ -329,7 +331,7 @@ def xnack(session: Session, args: list[bytes]) -> bytes:
             count = delivery_count
         elif mode == b"FATAL":
             count = DELIVERY_COUNT_MAX
-        claims.take(entry_id, 0, count)
+        claims.claim_entry(entry_id, 0, count)
         released_count += 1
-    claims.finish()
+    claims.propagate_changes()
     return integer(released_count)

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from ...slots.keyspec import one_key
+from ...slots.keyspec import single_key_spec
 from ..core import ConsumerGroup, StreamValue
 from ..core.call.call import parse_int_or_raise
 from ..data.database import Database
@@ -10,8 +10,8 @@ from ..dispatch.registry import UPDATE_KEY, command_group, since
 from ..dispatch.session import Session
 from ..errors import NO_SUCH_KEY, SYNTAX_ERROR, CommandError, subcommand_syntax_error
 from ..resp.encoder import OK, ONE, ZERO, integer
-from ..values.streamids import UNKNOWN_ENTRY_COUNT, parse_any_id, parse_id
-from .containers import declare_container_command
+from ..values.streamids import UNKNOWN_ENTRY_COUNT, parse_id, parse_id_or_min_max
+from .container_commands import declare_container_command
 from .stream_support import no_such_group_error, record_group_change
 
 command = command_group("stream")
@@ -19,7 +19,7 @@ command = command_group("stream")
 #: XGROUP CREATE key group id MKSTREAM ENTRIESREAD number
 _XGROUP_CREATE_ARGS_MAX: Final = 8
 
-_KEY_MISSING: Final = CommandError(
+_XGROUP_KEY_MISSING_ERROR: Final = CommandError(
     b"ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to "
     b"use the MKSTREAM option to create an empty stream automatically."
 )
@@ -56,7 +56,7 @@ def _parse_entries_read(text: bytes) -> int:
 def _required_stream(db: Database, key: bytes) -> StreamValue:
     stream = db.typed_for_write(key, StreamValue)
     if stream is None:
-        raise _KEY_MISSING
+        raise _XGROUP_KEY_MISSING_ERROR
     return stream
 
 
@@ -71,7 +71,7 @@ def _required_group(db: Database, key: bytes, name: bytes) -> tuple[StreamValue,
 @command(
     "XGROUP CREATE key group id-selector:oneof(id|$) [MKSTREAM] [ENTRIESREAD entries-read]",
     "write denyoom",
-    (one_key(2, "RW", "INSERT"),),
+    (single_key_spec(2, "RW", "INSERT"),),
 )
 @since("5.0.0")
 def xgroup_create(session: Session, args: list[bytes]) -> bytes:
@@ -93,7 +93,7 @@ def xgroup_create(session: Session, args: list[bytes]) -> bytes:
     key = args[2]
     stream = db.typed_for_write(key, StreamValue)
     if stream is None and not may_create:
-        raise _KEY_MISSING
+        raise _XGROUP_KEY_MISSING_ERROR
     if len(args) > _XGROUP_CREATE_ARGS_MAX:
         raise subcommand_syntax_error("XGROUP", args[1])
     last_id = 0 if stream is None else stream.last_id
@@ -106,17 +106,17 @@ def xgroup_create(session: Session, args: list[bytes]) -> bytes:
             raise CommandError(b"BUSYGROUP Consumer Group name already exists")
         record_group_change(db, key, b"xgroup-create")
         return OK
-    stream = StreamValue(session.context.limits)
+    stream = StreamValue(session.context.encoding_limits)
     stream.create_group(args[3], last_id, entries_read)
-    db.put(key, stream)
-    db.changed(key, "t", b"xgroup-create")
+    db.set_keeping_ttl(key, stream)
+    db.record_change(key, "t", b"xgroup-create")
     return OK
 
 
 @command(
     "XGROUP SETID key group id-selector:oneof(id|$) [ENTRIESREAD entries-read]",
     "write",
-    (one_key(2, "RW", "UPDATE"),),
+    (single_key_spec(2, "RW", "UPDATE"),),
 )
 @since("5.0.0")
 def xgroup_setid(session: Session, args: list[bytes]) -> bytes:
@@ -131,13 +131,13 @@ def xgroup_setid(session: Session, args: list[bytes]) -> bytes:
     stream, group = _required_group(db, key, args[3])
     if len(args) > 7:
         raise subcommand_syntax_error("XGROUP", args[1])
-    group.last_id = stream.last_id if args[4] == b"$" else parse_any_id(args[4])
+    group.last_id = stream.last_id if args[4] == b"$" else parse_id_or_min_max(args[4])
     group.entries_read = min(entries_read, stream.entries_added)
     record_group_change(db, key, b"xgroup-setid")
     return OK
 
 
-@command("XGROUP DESTROY key group", "write", (one_key(2, "RW", "DELETE"),))
+@command("XGROUP DESTROY key group", "write", (single_key_spec(2, "RW", "DELETE"),))
 @since("5.0.0", "O(N) in the number of pending entries of the group")
 def xgroup_destroy(session: Session, args: list[bytes]) -> bytes:
     """Deletes a consumer group and its pending entries."""
@@ -147,11 +147,15 @@ def xgroup_destroy(session: Session, args: list[bytes]) -> bytes:
     if not stream.delete_group(args[3]):
         return ZERO
     # Treat this as a change to the key, in order to wake up clients that are blocked on the group.
-    db.changed(key, "t", b"xgroup-destroy")
+    db.record_change(key, "t", b"xgroup-destroy")
     return ONE
 
 
-@command("XGROUP CREATECONSUMER key group consumer", "write denyoom", (one_key(2, "RW", "INSERT"),))
+@command(
+    "XGROUP CREATECONSUMER key group consumer",
+    "write denyoom",
+    (single_key_spec(2, "RW", "INSERT"),),
+)
 @since("6.2.0")
 def xgroup_createconsumer(session: Session, args: list[bytes]) -> bytes:
     """Creates a consumer in a group; returns 0 if it exists."""
@@ -164,7 +168,7 @@ def xgroup_createconsumer(session: Session, args: list[bytes]) -> bytes:
     return ONE
 
 
-@command("XGROUP DELCONSUMER key group consumer", "write", (one_key(2, "RW", "DELETE"),))
+@command("XGROUP DELCONSUMER key group consumer", "write", (single_key_spec(2, "RW", "DELETE"),))
 @since("5.0.0", "O(N) in the number of pending entries of the consumer")
 def xgroup_delconsumer(session: Session, args: list[bytes]) -> bytes:
     """Deletes a consumer; returns the number of its pending entries."""

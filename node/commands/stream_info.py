@@ -3,25 +3,25 @@
 from collections.abc import Iterator
 from typing import Final, TypeVar
 
-from ...slots.keyspec import one_key
+from ...slots.keyspec import single_key_spec
 from ..core import Consumer, ConsumerGroup, StreamValue
 from ..core.call.call import parse_int_or_raise
 from ..dispatch.registry import READ_KEY, command, since
 from ..dispatch.session import Session
 from ..errors import NO_SUCH_KEY, SYNTAX_ERROR, subcommand_syntax_error
 from ..resp.encoder import EMPTY_ARRAY, RawReply, Resp2, array, bulk, integer
-from ..values.producers import IdempotentProducers, default_producers
+from ..values.producers import IdempotentProducers, new_default_producers
 from ..values.streamids import (
+    CONSUMER_NEVER_ACTIVE_TIME,
     LARGEST_ID,
-    NEVER_ACTIVE,
     UNKNOWN_ENTRY_COUNT,
     Entry,
     count_radix_tree_nodes,
-    parse_end,
-    parse_start,
+    parse_range_end,
+    parse_range_start,
 )
-from .containers import declare_container_command
-from .stream_reading import entries_added_up_to, has_deletions_from
+from .container_commands import declare_container_command
+from .stream_reading import entries_added_up_to, has_deleted_entries_after
 from .stream_support import entries_reply, entry_reply, id_reply, no_such_group_error, require_group
 
 #: The default number of entries in XINFO STREAM FULL.
@@ -40,7 +40,7 @@ declare_container_command(
 
 
 def _required_stream(session: Session, key: bytes) -> StreamValue:
-    stream = session.db.typed(key, StreamValue)
+    stream = session.db.get_typed(key, StreamValue)
     if stream is None:
         raise NO_SUCH_KEY
     return stream
@@ -49,14 +49,14 @@ def _required_stream(session: Session, key: bytes) -> StreamValue:
 # --- XINFO -----------------------------------------------------------------------------------
 
 
-@command("XINFO STREAM key [FULL [COUNT count]]", "readonly", (one_key(2, "RO", "ACCESS"),))
+@command("XINFO STREAM key [FULL [COUNT count]]", "readonly", (single_key_spec(2, "RO", "ACCESS"),))
 @since("5.0.0")
 def xinfo_stream(session: Session, args: list[bytes]) -> bytes:
     """Returns information about a stream; FULL includes entries and groups."""
     stream = _required_stream(session, args[2])
     count: int | None = None
     if len(args) > 3:
-        count = _parse_full_count(args)
+        count = _parse_xinfo_full_count(args)
     node_ids = stream.node_ids()
     report: dict[str, object] = {
         "length": stream.size,
@@ -66,7 +66,7 @@ def xinfo_stream(session: Session, args: list[bytes]) -> bytes:
         "max-deleted-entry-id": RawReply(id_reply(stream.max_deleted_id)),
         "entries-added": stream.entries_added,
         "recorded-first-entry-id": RawReply(id_reply(stream.first_id)),
-        **_producer_fields(stream.producers or default_producers(stream.limits)),
+        **_idmp_info_fields(stream.producers or new_default_producers(stream.limits)),
     }
     if count is None:
         last_id = stream.last_entry_id()
@@ -85,18 +85,18 @@ def xinfo_stream(session: Session, args: list[bytes]) -> bytes:
     return session.encoder.encode(report)
 
 
-def _producer_fields(producers: IdempotentProducers) -> dict[str, object]:
+def _idmp_info_fields(producers: IdempotentProducers) -> dict[str, object]:
     return {
-        "idmp-duration": producers.duration_s,
-        "idmp-maxsize": producers.names_max,
+        "idmp-duration": producers.retention_s,
+        "idmp-maxsize": producers.ids_per_producer_max,
         "pids-tracked": len(producers.entries_by_producer),
-        "iids-tracked": producers.name_count,
+        "iids-tracked": producers.idempotent_id_count,
         "iids-added": producers.added_count,
         "iids-duplicates": producers.duplicate_count,
     }
 
 
-def _parse_full_count(args: list[bytes]) -> int:
+def _parse_xinfo_full_count(args: list[bytes]) -> int:
     """Parse the maximum length of the lists in a FULL reply, where 0 means no limit."""
     options = [arg.upper() for arg in args[3:5]]
     if len(args) not in (4, 6) or options not in ([b"FULL"], [b"FULL", b"COUNT"]):
@@ -115,7 +115,7 @@ def group_lag(stream: StreamValue, group: ConsumerGroup) -> int | None:
         # The group hasn't read any of the remaining entries, regardless of its counter.
         return stream.size
     entries_read = group.entries_read
-    if entries_read == UNKNOWN_ENTRY_COUNT or has_deletions_from(stream, group.last_id):
+    if entries_read == UNKNOWN_ENTRY_COUNT or has_deleted_entries_after(stream, group.last_id):
         entries_read = entries_added_up_to(stream, group.last_id)
     return None if entries_read == UNKNOWN_ENTRY_COUNT else stream.entries_added - entries_read
 
@@ -144,7 +144,7 @@ def _group_details(stream: StreamValue, group: ConsumerGroup, count: int) -> dic
         "entries-read": _none_if_unknown(group.entries_read),
         "lag": group_lag(stream, group),
         "pel-count": group.pending_count,
-        "nacked-count": group.released_owner.pending_count,
+        "nacked-count": group.xnack_placeholder.pending_count,
         "pending": pending,
         "consumers": [
             _consumer_details(group, one, count) for one in _sorted_by_name(group.consumers)
@@ -169,10 +169,10 @@ def _pending_entries(
 
     A count of 0 means no limit.
     """
-    group.seek(0, LARGEST_ID, consumer)
-    while group.step():
+    group.seek_pending(0, LARGEST_ID, consumer)
+    while group.next_pending():
         yield [
-            RawReply(id_reply(group.pending_id)),
+            RawReply(id_reply(group.current_pending_id)),
             group.delivered_at_ms,
             group.delivery_count,
         ]
@@ -183,10 +183,10 @@ def _pending_entries(
 
 def _pending_owner_name(group: ConsumerGroup) -> bytes:
     """Return the name of the current pending entry's owner, or b"" if it has none."""
-    return b"" if group.owner.is_placeholder else group.owner.name
+    return b"" if group.current_entry_owner.is_xnack_placeholder else group.current_entry_owner.name
 
 
-@command("XINFO GROUPS key", "readonly", (one_key(2, "RO", "ACCESS"),))
+@command("XINFO GROUPS key", "readonly", (single_key_spec(2, "RO", "ACCESS"),))
 @since("5.0.0")
 def xinfo_groups(session: Session, args: list[bytes]) -> bytes:
     """Lists the consumer groups of a stream."""
@@ -205,7 +205,7 @@ def xinfo_groups(session: Session, args: list[bytes]) -> bytes:
     return session.encoder.encode(groups)
 
 
-@command("XINFO CONSUMERS key group", "readonly", (one_key(2, "RO", "ACCESS"),))
+@command("XINFO CONSUMERS key group", "readonly", (single_key_spec(2, "RO", "ACCESS"),))
 @since("5.0.0", tips="nondeterministic_output")
 def xinfo_consumers(session: Session, args: list[bytes]) -> bytes:
     """Lists the consumers of a group."""
@@ -219,8 +219,8 @@ def xinfo_consumers(session: Session, args: list[bytes]) -> bytes:
             "name": consumer.name,
             "pending": consumer.pending_count,
             "idle": max(now_ms - consumer.seen_time_ms, 0),
-            "inactive": NEVER_ACTIVE
-            if consumer.active_time_ms == NEVER_ACTIVE
+            "inactive": CONSUMER_NEVER_ACTIVE_TIME
+            if consumer.active_time_ms == CONSUMER_NEVER_ACTIVE_TIME
             else now_ms - consumer.active_time_ms,
         }
         for consumer in _sorted_by_name(group.consumers)
@@ -252,8 +252,8 @@ def xpending(session: Session, args: list[bytes]) -> bytes:
             raise SYNTAX_ERROR
         position = 5
     count = parse_int_or_raise(args[position + 2])
-    start = parse_start(args[position])
-    end = parse_end(args[position + 1])
+    start = parse_range_start(args[position])
+    end = parse_range_end(args[position + 1])
     _, group = require_group(session.db, args[1], args[2], only_reads=True)
     consumer: Consumer | None = None
     if position + 3 < len(args):
@@ -264,15 +264,18 @@ def xpending(session: Session, args: list[bytes]) -> bytes:
         return EMPTY_ARRAY
     now_ms = session.context.clock.now_ms
     replies: list[bytes] = []
-    group.seek(start, end, consumer)
-    while len(replies) < count and group.step():
+    group.seek_pending(start, end, consumer)
+    while len(replies) < count and group.next_pending():
         idle_ms = now_ms - group.delivered_at_ms
         if idle_min_ms and idle_ms < idle_min_ms:
             continue
-        shown_ms = -1 if group.owner.is_placeholder else max(idle_ms, 0)
+        shown_ms = -1 if group.current_entry_owner.is_xnack_placeholder else max(idle_ms, 0)
         numbers = integer(shown_ms) + integer(group.delivery_count)
         replies.append(
-            b"*4\r\n" + id_reply(group.pending_id) + bulk(_pending_owner_name(group)) + numbers
+            b"*4\r\n"
+            + id_reply(group.current_pending_id)
+            + bulk(_pending_owner_name(group))
+            + numbers
         )
     return array(replies)
 
@@ -285,7 +288,7 @@ def _pending_summary(encoder: Resp2, group: ConsumerGroup) -> bytes:
         for consumer in _sorted_by_name(group.consumers)
         if consumer.pending_count
     ]
-    group.seek(0, LARGEST_ID)
-    group.step()
-    edges = [id_reply(group.pending_id), id_reply(group.last_pending_id())]
+    group.seek_pending(0, LARGEST_ID)
+    group.next_pending()
+    edges = [id_reply(group.current_pending_id), id_reply(group.last_pending_id())]
     return array([integer(group.pending_count), *edges, array(consumers)])

@@ -3,7 +3,7 @@
 from typing import Final
 
 from ..core.call.call import Call
-from ..core.types.stream_calls import StreamOptions, new_options
+from ..core.types.stream_calls import StreamOptions, new_stream_options
 from ..errors import SYNTAX_ERROR, TIMEOUT_NEGATIVE, TIMEOUT_NOT_AN_INTEGER, CommandError
 
 _MAXCOUNT_TOO_SMALL: Final = CommandError(b"ERR MAXCOUNT must be a positive integer")
@@ -33,19 +33,19 @@ _XREADGROUP_UNBALANCED: Final = CommandError(
 
 def parse_xread_options(call: Call, is_group: bool) -> StreamOptions:
     """Parse all options before the first key."""
-    options = new_options()
+    options = new_stream_options()
     index = 1
     while index < call.count:
         remaining = call.count - 1 - index
         if remaining > 0 and call.is_option(index, b"STREAMS"):
-            options.position = index + 1
+            options.id_or_first_key_index = index + 1
             break
         if remaining > 0 and _parse_numeric_option(call, options, index):
             index += 1
         elif call.is_option(index, b"GROUP") and remaining > 1:
             if not is_group:
                 raise _GROUP_IN_XREAD
-            options.group = index + 1
+            options.group_arg_index = index + 1
             index += 2
         elif call.is_option(index, b"NOACK"):
             if not is_group:
@@ -55,20 +55,20 @@ def parse_xread_options(call: Call, is_group: bool) -> StreamOptions:
             if not is_group:
                 raise _CLAIM_IN_XREAD
             index += 1
-            options.idle_min_ms = _parse_min_idle_time(call, index)
-            if options.idle_min_ms < 0:
+            options.claim_min_idle_ms = _parse_min_idle_time(call, index)
+            if options.claim_min_idle_ms < 0:
                 raise _IDLE_NEGATIVE
         else:
             raise SYNTAX_ERROR
         index += 1
-    if options.position == 0:
+    if options.id_or_first_key_index == 0:
         raise SYNTAX_ERROR
-    options.key_count = (call.count - options.position) // 2
-    if options.key_count * 2 != call.count - options.position:
+    options.key_count = (call.count - options.id_or_first_key_index) // 2
+    if options.key_count * 2 != call.count - options.id_or_first_key_index:
         raise _XREADGROUP_UNBALANCED if is_group else _XREAD_UNBALANCED
-    if is_group and options.group == 0:
+    if is_group and options.group_arg_index == 0:
         raise _GROUP_MISSING
-    if options.count_left < options.count:
+    if options.reply_entries_left < options.count:
         raise _MAXCOUNT_BELOW_COUNT
     return options
 
@@ -76,17 +76,17 @@ def parse_xread_options(call: Call, is_group: bool) -> StreamOptions:
 def _parse_numeric_option(call: Call, options: StreamOptions, index: int) -> bool:
     """Parse a numeric option common to both commands. Return False for any other option."""
     if call.is_option(index, b"COUNT"):
-        options.count = max(call.integer(index + 1), 0)
+        options.count = max(call.int_arg(index + 1), 0)
     elif call.is_option(index, b"BLOCK"):
         if _parse_timeout(call, index + 1) < 0:
             raise TIMEOUT_NEGATIVE
-        options.may_wait = True
+        options.may_block = True
     elif call.is_option(index, b"MAXCOUNT"):
-        options.count_left = call.integer(index + 1)
-        if options.count_left < 1:
+        options.reply_entries_left = call.int_arg(index + 1)
+        if options.reply_entries_left < 1:
             raise _MAXCOUNT_TOO_SMALL
     elif call.is_option(index, b"MAXSIZE"):
-        options.size_left = call.integer(index + 1)
+        options.size_left = call.int_arg(index + 1)
         if options.size_left < 1:
             raise _MAXSIZE_TOO_SMALL
     else:
@@ -96,13 +96,13 @@ def _parse_numeric_option(call: Call, options: StreamOptions, index: int) -> boo
 
 def _parse_timeout(call: Call, index: int) -> int:
     try:
-        return call.integer(index)
+        return call.int_arg(index)
     except CommandError:
         raise TIMEOUT_NOT_AN_INTEGER from None
 
 
 def _parse_min_idle_time(call: Call, index: int) -> int:
     try:
-        return call.integer(index)
+        return call.int_arg(index)
     except CommandError:
         raise _IDLE_NOT_AN_INTEGER from None

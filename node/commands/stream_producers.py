@@ -67,7 +67,7 @@ def xcfgset(session: Session, args: list[bytes]) -> bytes:
         raise CommandError(b"ERR At least one parameter must be specified")
     producers = producers_of(stream)
     producers.configure(duration_s, names_max)
-    stream.adopt_producers(producers)
+    stream.set_idempotent_producers(producers)
     record_group_change(session.db, args[1])
     return OK
 
@@ -89,7 +89,7 @@ def xidmprecord(session: Session, args: list[bytes]) -> bytes:
     known = producers.entries_by_producer.get(producer, {}).get(name)
     if known is None:
         producers.add(producer, name, entry_id)
-        stream.adopt_producers(producers)
+        stream.set_idempotent_producers(producers)
         record_group_change(session.db, key)
     elif known != entry_id:
         raise CommandError(b"ERR IID already exists for this producer with a different stream ID")

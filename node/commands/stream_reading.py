@@ -13,7 +13,7 @@ the stream, so these requests are also retried on every tick.
 
 from typing import Final
 
-from ...slots.keyspec import FindRange, keyword_keys
+from ...slots.keyspec import FindRange, keyword_key_spec
 from ..core import Consumer, ConsumerGroup, CoreCommand, StreamValue, in_core
 from ..core.call.call import INTEGER_MAXIMUM, Call
 from ..core.types.stream_calls import (
@@ -21,8 +21,8 @@ from ..core.types.stream_calls import (
     StreamOptions,
     consumer_at,
     group_at,
+    missing_group_error,
     new_consumer,
-    no_group_to_read,
     parse_stream_id,
     propagate_stream_id,
     reply_entry,
@@ -39,8 +39,8 @@ from .stream_support import create_consumer_command, get_or_create_consumer
 
 command = command_group("stream")
 
-UNKNOWN: Final = -1
-_DELIVERIES_MAX: Final = (1 << 63) - 1
+UNKNOWN_ENTRIES_READ: Final = -1
+_DELIVERY_COUNT_MAX: Final = (1 << 63) - 1
 #: The number of arguments that each option takes. Options not listed here take one.
 _OPTION_ARG_COUNTS: Final = {b"GROUP": 2, b"NOACK": 0}
 _NEW_ENTRIES_ID_IN_XREAD: Final = CommandError(
@@ -80,14 +80,16 @@ def _validate_group_read(call: Call, options: StreamOptions) -> bool:
     Return whether a blocking request can be answered without waiting.
     """
     can_reply = False
-    for index in range(options.position, options.position + options.key_count):
+    for index in range(
+        options.id_or_first_key_index, options.id_or_first_key_index + options.key_count
+    ):
         stream = stream_at(call, index)
         id_index = index + options.key_count
-        group = group_at(call, stream, options.group)
+        group = group_at(call, stream, options.group_arg_index)
         if group is None:
-            raise no_group_to_read(call, index, options.group)
+            raise missing_group_error(call, index, options.group_arg_index)
         if call.is_option(id_index, b">"):
-            if not can_reply and options.may_wait:
+            if not can_reply and options.may_block:
                 can_reply = _has_entries_to_deliver(call, options, stream, group)
             continue
         if call.is_option(id_index, b"$"):
@@ -105,13 +107,13 @@ def _has_entries_to_deliver(
     """Return whether a group has entries to deliver."""
     if group.last_id < stream.last_id:
         stream.seek(group.last_id + 1, LARGEST_ID, False)
-        if stream.step():
+        if stream.next_entry():
             return True
-    if options.idle_min_ms < 0:
+    if options.claim_min_idle_ms < 0:
         return False
-    group.seek_idle(call.now_ms - options.idle_min_ms)
-    while group.step_idle():
-        if stream.has_entry(group.pending_id):
+    group.seek_idle(call.now_ms - options.claim_min_idle_ms)
+    while group.next_idle():
+        if stream.has_entry(group.current_pending_id):
             return True
     return False
 
@@ -122,15 +124,17 @@ def _has_entries_to_deliver(
 def _read_streams(call: Call, is_group: bool) -> None:
     """Reply with the available entries. Produce no reply if the client should block."""
     options = parse_xread_options(call, is_group)
-    if is_group and not _validate_group_read(call, options) and options.may_wait:
+    if is_group and not _validate_group_read(call, options) and options.may_block:
         return
-    reply_start = call.position()
+    reply_start = call.reply_position()
     streams = 0
-    for index in range(options.position, options.position + options.key_count):
+    for index in range(
+        options.id_or_first_key_index, options.id_or_first_key_index + options.key_count
+    ):
         if options.is_full:
             break
         stream = stream_at(call, index)
-        stream_start = call.position()
+        stream_start = call.reply_position()
         if not call.is_resp3:
             call.reply_array(2)
         call.reply_bulk(call.arg(index))
@@ -143,8 +147,8 @@ def _read_streams(call: Call, is_group: bool) -> None:
         else:
             call.discard_reply_since(stream_start)
     if streams > 0:
-        call.wrap_map(reply_start, streams)
-    elif not options.may_wait:
+        call.wrap_replies_in_map(reply_start, streams)
+    elif not options.may_block:
         call.reply_null_array()
 
 
@@ -155,20 +159,20 @@ def _reply_entries_after_id(
     after = _parse_start_after_id(call, index + options.key_count, stream)
     if after >= stream.last_id:
         return False
-    reply_start = call.position()
+    reply_start = call.reply_position()
     count = 0
     stream.seek(after + 1, LARGEST_ID, False)
-    while _can_add_entry(options, count) and stream.step():
-        entry_start = call.position()
+    while _reply_fits_another_entry(options, count) and stream.next_entry():
+        entry_start = call.reply_position()
         reply_entry(call, stream, 2)
         if not _charge_entry_to_limits(call, options, entry_start):
             break
         count += 1
-    call.wrap_array(reply_start, count)
+    call.wrap_replies_in_array(reply_start, count)
     return count > 0
 
 
-def _can_add_entry(options: StreamOptions, count: int) -> bool:
+def _reply_fits_another_entry(options: StreamOptions, count: int) -> bool:
     """Return whether the reply can take another entry from a stream after `count` entries."""
     return not options.is_full and (options.count == 0 or count < options.count)
 
@@ -179,13 +183,13 @@ def _charge_entry_to_limits(call: Call, options: StreamOptions, entry_start: int
     An entry that doesn't fit is removed from the reply. The first entry always fits.
     """
     options.size_left -= call.reply_size_since(entry_start)
-    if options.size_left < 0 and options.has_entries:
+    if options.size_left < 0 and options.has_read_entries:
         call.discard_reply_since(entry_start)
         options.is_full = True
         return False
-    options.has_entries = True
-    options.count_left -= 1
-    options.is_full = options.count_left == 0
+    options.has_read_entries = True
+    options.reply_entries_left -= 1
+    options.is_full = options.reply_entries_left == 0
     return True
 
 
@@ -194,37 +198,37 @@ def _charge_entry_to_limits(call: Call, options: StreamOptions, entry_start: int
 
 def _read_for_group(call: Call, options: StreamOptions, stream: StreamValue, index: int) -> bool:
     """Reply with new or pending entries for a consumer, creating the consumer if needed."""
-    group = group_at(call, stream, options.group)
+    group = group_at(call, stream, options.group_arg_index)
     assert group is not None
-    consumer = consumer_at(call, group, options.group + 1)
+    consumer = consumer_at(call, group, options.group_arg_index + 1)
     is_new = consumer is None
     if consumer is None:
-        consumer = new_consumer(call, stream, group, options.group + 1)
-        call.changed_ignoring_watch(index, b"xgroup-createconsumer", 1)
+        consumer = new_consumer(call, stream, group, options.group_arg_index + 1)
+        call.record_change_ignoring_watch(index, b"xgroup-createconsumer", 1)
     consumer.seen_time_ms = call.now_ms
     id_index = index + options.key_count
-    reply_start = call.position()
+    reply_start = call.reply_position()
     count = 0
     is_history = not call.is_option(id_index, b">")
     if is_history:
         # As in Redis, reading history disables CLAIM for the remaining streams.
-        options.idle_min_ms = -1
+        options.claim_min_idle_ms = -1
         count = _reply_pending_entries(
             call, options, stream, group, consumer, parse_stream_id(call.arg(id_index))
         )
     else:
-        if options.idle_min_ms >= 0:
+        if options.claim_min_idle_ms >= 0:
             count = _claim_idle_entries(call, options, stream, group, consumer, index)
         count = _deliver_new_entries(call, options, stream, group, consumer, index, count)
-    call.wrap_array(reply_start, count)
+    call.wrap_replies_in_array(reply_start, count)
     if is_new and (is_history or options.needs_no_ack or count == 0):
         # Replicas only create a consumer implicitly when an entry is assigned to it, which didn't
         # happen here.
         call.propagate_as(b"XGROUP", 4)
         call.propagate_literal(b"CREATECONSUMER")
         call.propagate_arg(call.arg(index))
-        call.propagate_arg(call.arg(options.group))
-        call.propagate_arg(call.arg(options.group + 1))
+        call.propagate_arg(call.arg(options.group_arg_index))
+        call.propagate_arg(call.arg(options.group_arg_index + 1))
     return is_history or count > 0
 
 
@@ -243,11 +247,11 @@ def _reply_pending_entries(
     count = 0
     if after == LARGEST_ID:
         return 0
-    group.seek(after + 1, LARGEST_ID, consumer)
-    while _can_add_entry(options, count) and group.step():
-        entry_id = group.pending_id
+    group.seek_pending(after + 1, LARGEST_ID, consumer)
+    while _reply_fits_another_entry(options, count) and group.next_pending():
+        entry_id = group.current_pending_id
         deliveries = group.delivery_count
-        entry_start = call.position()
+        entry_start = call.reply_position()
         exists = stream.has_entry(entry_id)
         if exists:
             reply_entry(call, stream, 2)
@@ -266,7 +270,7 @@ def _reply_pending_entries(
 
 
 def _increment_delivery_count(deliveries: int) -> int:
-    return deliveries + 1 if deliveries < _DELIVERIES_MAX else deliveries
+    return deliveries + 1 if deliveries < _DELIVERY_COUNT_MAX else deliveries
 
 
 def _claim_idle_entries(
@@ -279,12 +283,12 @@ def _claim_idle_entries(
 ) -> int:
     """Claim idle pending entries, starting with the one that has been idle longest."""
     count = 0
-    group.seek_idle(call.now_ms - options.idle_min_ms)
-    while _can_add_entry(options, count) and group.step_idle():
-        if not stream.has_entry(group.pending_id):
+    group.seek_idle(call.now_ms - options.claim_min_idle_ms)
+    while _reply_fits_another_entry(options, count) and group.next_idle():
+        if not stream.has_entry(group.current_pending_id):
             continue
         deliveries = group.delivery_count
-        entry_start = call.position()
+        entry_start = call.reply_position()
         reply_entry(call, stream, 4)
         call.reply_integer(call.now_ms - group.delivered_at_ms)
         call.reply_integer(deliveries)
@@ -295,7 +299,7 @@ def _claim_idle_entries(
         )
         count += 1
     if count > 0:
-        call.changed_ignoring_watch(index, b"", 1)
+        call.record_change_ignoring_watch(index, b"", 1)
     return count
 
 
@@ -312,9 +316,9 @@ def _deliver_new_entries(
     before = count
     if group.last_id < stream.last_id:
         stream.seek(group.last_id + 1, LARGEST_ID, False)
-        while _can_add_entry(options, count) and stream.step():
-            entry_start = call.position()
-            if options.idle_min_ms >= 0:
+        while _reply_fits_another_entry(options, count) and stream.next_entry():
+            entry_start = call.reply_position()
+            if options.claim_min_idle_ms >= 0:
                 reply_entry(call, stream, 4)
                 call.reply_integer(0)
                 call.reply_integer(0)
@@ -322,17 +326,17 @@ def _deliver_new_entries(
                 reply_entry(call, stream, 2)
             if not _charge_entry_to_limits(call, options, entry_start):
                 break
-            advance_group(stream, group, stream.entry_id)
+            advance_group_last_id(stream, group, stream.current_entry_id)
             if not options.needs_no_ack:
                 _assign_to_consumer(call, options, stream, group, consumer, index, 1)
             count += 1
     if count == before:
         return count
-    call.changed_ignoring_watch(index, b"", 1)
+    call.record_change_ignoring_watch(index, b"", 1)
     call.propagate_as(b"XGROUP", 6)
     call.propagate_literal(b"SETID")
     call.propagate_arg(call.arg(index))
-    call.propagate_arg(call.arg(options.group))
+    call.propagate_arg(call.arg(options.group_arg_index))
     propagate_stream_id(call, group.last_id)
     call.propagate_literal(b"ENTRIESREAD")
     call.propagate_integer(group.entries_read)
@@ -349,14 +353,14 @@ def _assign_to_consumer(
     deliveries: int,
 ) -> None:
     """Add the current entry to a consumer's pending list and propagate the change."""
-    stream.assign_pending(group, stream.entry_id, consumer, call.now_ms, deliveries)
+    stream.assign_pending(group, stream.current_entry_id, consumer, call.now_ms, deliveries)
     consumer.active_time_ms = call.now_ms
     call.propagate_as(b"XCLAIM", 13)
     call.propagate_arg(call.arg(index))
-    call.propagate_arg(call.arg(options.group))
-    call.propagate_arg(call.arg(options.group + 1))
+    call.propagate_arg(call.arg(options.group_arg_index))
+    call.propagate_arg(call.arg(options.group_arg_index + 1))
     call.propagate_integer(0)
-    propagate_stream_id(call, stream.entry_id)
+    propagate_stream_id(call, stream.current_entry_id)
     call.propagate_literal(b"TIME")
     call.propagate_integer(call.now_ms)
     call.propagate_literal(b"RETRYCOUNT")
@@ -383,13 +387,13 @@ def xack(call: Call) -> None:
                 acknowledged += 1
     call.reply_integer(acknowledged)
     if acknowledged > 0:
-        call.changed_ignoring_watch(1, b"", acknowledged)
+        call.record_change_ignoring_watch(1, b"", acknowledged)
 
 
 # --- read counters --------------------------------------------------------------------------------
 
 
-def has_deletions_from(stream: StreamValue, start: StreamId) -> bool:
+def has_deleted_entries_after(stream: StreamValue, start: StreamId) -> bool:
     """Return whether XDEL may have deleted entries from `start` on.
 
     If so, the read counters are unreliable.
@@ -403,7 +407,9 @@ def has_deletions_from(stream: StreamValue, start: StreamId) -> bool:
 
 
 def entries_added_up_to(stream: StreamValue, entry_id: StreamId) -> int:
-    """Return the number of entries ever added up to and including an ID, or `UNKNOWN`."""
+    """Return the number of entries ever added up to and including an ID, or
+    `UNKNOWN_ENTRIES_READ`.
+    """
     if stream.entries_added == 0:
         return 0
     if entry_id == stream.last_id or (stream.size == 0 and entry_id < stream.last_id):
@@ -415,15 +421,15 @@ def entries_added_up_to(stream: StreamValue, entry_id: StreamId) -> int:
             return stream.entries_added - stream.size
         if entry_id == stream.first_id:
             return stream.entries_added - stream.size + 1
-    return UNKNOWN
+    return UNKNOWN_ENTRIES_READ
 
 
-def advance_group(stream: StreamValue, group: ConsumerGroup, entry_id: StreamId) -> None:
+def advance_group_last_id(stream: StreamValue, group: ConsumerGroup, entry_id: StreamId) -> None:
     """Update a group's last ID and counter after a delivery."""
     if (
-        group.entries_read != UNKNOWN
+        group.entries_read != UNKNOWN_ENTRIES_READ
         and group.last_id >= stream.first_id
-        and not has_deletions_from(stream, group.last_id)
+        and not has_deleted_entries_after(stream, group.last_id)
     ):
         if group.entries_read < INTEGER_MAXIMUM:
             group.entries_read += 1
@@ -444,7 +450,7 @@ def _xread_fast_path(call: Call) -> None:
     "XREAD [COUNT count] [MAXCOUNT maxcount] [MAXSIZE maxsize] [BLOCK milliseconds] "
     "streams:block(STREAMS key... id...)",
     "readonly blocking",
-    (keyword_keys("STREAMS", 1, FindRange(-1, 1, 2), "RO", "ACCESS"),),
+    (keyword_key_spec("STREAMS", 1, FindRange(-1, 1, 2), "RO", "ACCESS"),),
     at_once=_xread_fast_path,
 )
 @since("5.0.0", "O(N) in the number of entries returned")
@@ -465,7 +471,7 @@ def _xreadgroup_fast_path(call: Call) -> None:
     "[MAXSIZE maxsize] [BLOCK milliseconds] [NOACK] [CLAIM min-idle-time] "
     "streams:block(STREAMS key... id...)",
     "write blocking",
-    (keyword_keys("STREAMS", 4, FindRange(-1, 1, 2), "RO", "ACCESS"),),
+    (keyword_key_spec("STREAMS", 4, FindRange(-1, 1, 2), "RO", "ACCESS"),),
     at_once=_xreadgroup_fast_path,
 )
 @since("5.0.0", "O(N) in the number of entries returned")
@@ -491,7 +497,7 @@ def _block_until_readable(
     retry_args = [*args]
     db = session.db
     for index, key in enumerate(keys, position + 1):
-        stream = db.typed(key, StreamValue)
+        stream = db.get_typed(key, StreamValue)
         if fast_path is _xread_fast_path:
             if args[index + key_count] == b"$":
                 retry_args[index + key_count] = format_stream_id(
@@ -510,7 +516,7 @@ def _block_until_readable(
             return None
         return fast_path(session, retry_args) or None
 
-    return blocked.wait(
+    return blocked.block_on_keys(
         session,
         keys,
         parse_milliseconds_timeout(options[b"BLOCK"][0], session.context.clock.now_ms),

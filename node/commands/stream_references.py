@@ -5,7 +5,7 @@ The resulting deletions and acknowledgments are propagated as XDEL and XACK.
 
 from typing import Final
 
-from ...slots.keyspec import one_key
+from ...slots.keyspec import single_key_spec
 from ..core import StreamValue
 from ..dispatch.registry import DELETE_KEY, command_group, since
 from ..dispatch.session import Session
@@ -13,7 +13,7 @@ from ..errors import SYNTAX_ERROR, CommandError
 from ..resp.encoder import array
 from ..values.numbers import parse_integer
 from ..values.streamids import StreamId, format_stream_id, parse_id
-from .stream_support import maybe_group, record_group_change
+from .stream_support import find_stream_and_group, record_group_change
 from .streams import REFERENCE_POLICY_SYNTAX
 
 command = command_group("stream")
@@ -54,21 +54,21 @@ class StreamRemovalBatch:
 
     def __init__(self, stream: StreamValue) -> None:
         self._stream = stream
-        self.deleted: list[StreamId] = []
-        self._acknowledged: dict[bytes, list[StreamId]] = {}
+        self.deleted_ids: list[StreamId] = []
+        self._acked_ids_by_group: dict[bytes, list[StreamId]] = {}
 
     def delete(self, entry_id: StreamId) -> bool:
         """Delete an entry and return whether it existed."""
         if not self._stream.delete(entry_id):
             return False
-        self.deleted.append(entry_id)
+        self.deleted_ids.append(entry_id)
         return True
 
     def acknowledge(self, entry_id: StreamId, group_name: bytes) -> bool:
         """Remove an entry from a group's pending list and return whether it was there."""
         if not self._stream.acknowledge(self._stream.groups[group_name], entry_id):
             return False
-        self._acknowledged.setdefault(group_name, []).append(entry_id)
+        self._acked_ids_by_group.setdefault(group_name, []).append(entry_id)
         return True
 
     def acknowledge_in_all_groups(self, entry_id: StreamId) -> None:
@@ -76,22 +76,22 @@ class StreamRemovalBatch:
         for name in self._stream.groups:
             self.acknowledge(entry_id, name)
 
-    def finish(self, session: Session, key: bytes) -> None:
+    def propagate_changes(self, session: Session, key: bytes) -> None:
         """Record and propagate the changes."""
         db = session.db
-        if self.deleted:
-            db.changed(key, "t", b"xdel", len(self.deleted))
-        elif self._acknowledged:
-            record_group_change(db, key, count=sum(map(len, self._acknowledged.values())))
+        if self.deleted_ids:
+            db.record_change(key, "t", b"xdel", len(self.deleted_ids))
+        elif self._acked_ids_by_group:
+            record_group_change(db, key, count=sum(map(len, self._acked_ids_by_group.values())))
         effects = db.effects
-        if effects.observed:
-            for name, ids in self._acknowledged.items():
+        if effects.has_consumers:
+            for name, ids in self._acked_ids_by_group.items():
                 effects.propagate_instead(
                     db.index, [b"XACK", key, name, *map(format_stream_id, ids)]
                 )
-            if self.deleted:
+            if self.deleted_ids:
                 effects.propagate_instead(
-                    db.index, [b"XDEL", key, *map(format_stream_id, self.deleted)]
+                    db.index, [b"XDEL", key, *map(format_stream_id, self.deleted_ids)]
                 )
 
 
@@ -117,21 +117,21 @@ def xdelex(session: Session, args: list[bytes]) -> bytes:
             outcomes.append(b":2\r\n")
         else:
             outcomes.append(b":1\r\n" if removals.delete(entry_id) else b":-1\r\n")
-    removals.finish(session, key)
+    removals.propagate_changes(session, key)
     return array(outcomes)
 
 
 @command(
     "XACKDEL key group [condition:oneof(KEEPREF|DELREF|ACKED)] ids:block(IDS numids:integer id...)",
     "write fast",
-    (one_key(1, "RW", "UPDATE", "DELETE"),),
+    (single_key_spec(1, "RW", "UPDATE", "DELETE"),),
 )
 @since("8.2.0", "O(1) for each entry and consumer group")
 def xackdel(session: Session, args: list[bytes]) -> bytes:
     """Acknowledges entries, and deletes them if possible; returns a code for each."""
     policy, id_args = _parse_policy_and_ids(args, 3)
     key, name = args[1], args[2]
-    found = maybe_group(session.db, key, name)
+    found = find_stream_and_group(session.db, key, name)
     if found is None:
         return array([b":-1\r\n"] * len(id_args))
     stream = found[0]
@@ -148,5 +148,5 @@ def xackdel(session: Session, args: list[bytes]) -> bytes:
             removals.acknowledge_in_all_groups(entry_id)
         removals.delete(entry_id)
         outcomes.append(b":1\r\n")
-    removals.finish(session, key)
+    removals.propagate_changes(session, key)
     return array(outcomes)

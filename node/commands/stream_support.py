@@ -29,12 +29,12 @@ def entries_reply(entries: list[Entry]) -> bytes:
 # --- groups ----------------------------------------------------------------------------------
 
 
-def maybe_group(
+def find_stream_and_group(
     db: Database, key: bytes, name: bytes, *, only_reads: bool = False
 ) -> tuple[StreamValue, ConsumerGroup] | None:
     """Return a stream and one of its groups, or None if either doesn't exist."""
     if not only_reads:
-        db.preserve_key(key)  # Use `get`, not `for_write`, to count hits as Redis does.
+        db.save_key_before_change(key)  # Use `get`, not `for_write`, to count hits as Redis does.
     value = db.get(key)
     if value is None:
         return None
@@ -48,7 +48,7 @@ def require_group(
     db: Database, key: bytes, name: bytes, *, only_reads: bool = False
 ) -> tuple[StreamValue, ConsumerGroup]:
     """Return a stream and one of its groups, or raise NOGROUP if either doesn't exist."""
-    found = maybe_group(db, key, name, only_reads=only_reads)
+    found = find_stream_and_group(db, key, name, only_reads=only_reads)
     if found is None:
         raise CommandError(
             b"NOGROUP No such key '%b' or consumer group '%b'"
@@ -86,7 +86,7 @@ def record_group_change(db: Database, key: bytes, event: bytes = b"", count: int
     effects.dirty += count
     if count:
         db.record_modification(key)
-    db.remeasure(key)
+    db.update_collection_size(key)
     if event:
         effects.record_event(db.index, key, "t", event)
 

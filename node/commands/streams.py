@@ -8,14 +8,14 @@ depends on the consumer groups, so the individual deletions are propagated.
 from typing import Final
 
 from ..core import StreamValue, in_core
-from ..core.call.call import Call, size_of
+from ..core.call.call import Call, slice_length
 from ..core.types.stream_calls import (
     LARGEST_ID,
     StreamOptions,
     append_entry_from_args,
-    has_open_sequence,
-    known_entry,
-    new_options,
+    find_idempotent_duplicate,
+    has_auto_sequence,
+    new_stream_options,
     parse_new_entry_id,
     parse_range_end,
     parse_range_start,
@@ -30,7 +30,7 @@ from ..core.types.stream_calls import (
 from ..dispatch.registry import (
     DELETE_KEY,
     READ_KEY,
-    READ_METADATA_KEY,
+    READ_KEY_WITHOUT_VALUE,
     UPDATE_KEY,
     command_group,
     since,
@@ -55,7 +55,7 @@ _APPROX_TRIM_ENTRIES_MAX: Final = 1_000_000
 REFERENCE_POLICY_SYNTAX: Final = "[condition:oneof(KEEPREF|DELREF|ACKED)]"
 _TRIM_SYNTAX: Final = "trim:block(strategy:oneof(MAXLEN|MINID) [=|~] threshold [LIMIT count])"
 _XADD_ARITY_ERROR: Final = wrong_arity("xadd")
-_ID_ZERO: Final = CommandError(b"ERR The ID specified in XADD must be greater than 0-0")
+_ID_IS_ZERO_ERROR: Final = CommandError(b"ERR The ID specified in XADD must be greater than 0-0")
 _ID_TOO_SMALL: Final = CommandError(
     b"ERR The ID specified in XADD is equal or smaller than the target stream top item"
 )
@@ -99,7 +99,7 @@ _IDMP_WITH_EXPLICIT_ID: Final = CommandError(
 
 def _parse_xadd_xtrim_options(call: Call, is_xadd: bool) -> StreamOptions:
     """Parse the options after the key. For XADD (`is_xadd`), stop at the entry ID."""
-    options = new_options()
+    options = new_stream_options()
     position = 2
     while position < call.count and not (is_xadd and call.is_option(position, b"*")):
         has_more = position + 1 < call.count
@@ -107,13 +107,13 @@ def _parse_xadd_xtrim_options(call: Call, is_xadd: bool) -> StreamOptions:
             position = _parse_trim_threshold(call, options, position)
         elif has_more and call.is_option(position, b"LIMIT"):
             position += 1
-            options.limit = call.integer(position)
-            if options.limit < 0:
+            options.trim_limit = call.int_arg(position)
+            if options.trim_limit < 0:
                 raise _LIMIT_NEGATIVE
-        elif options.references == 0 and _parse_reference_policy(call, position) > 0:
-            options.references = _parse_reference_policy(call, position)
+        elif options.reference_policy == 0 and _parse_reference_policy(call, position) > 0:
+            options.reference_policy = _parse_reference_policy(call, position)
         elif is_xadd and call.is_option(position, b"NOMKSTREAM"):
-            options.may_create = False
+            options.may_create_stream = False
         elif is_xadd and _is_idmp_option(call, position):
             position = _parse_idmp_option(call, options, position)
         elif is_xadd:
@@ -122,17 +122,17 @@ def _parse_xadd_xtrim_options(call: Call, is_xadd: bool) -> StreamOptions:
         else:
             raise SYNTAX_ERROR
         position += 1
-    options.position = position
-    _check_options(options, is_xadd)
+    options.id_or_first_key_index = position
+    _validate_trim_options(options, is_xadd)
     return options
 
 
-def _check_options(options: StreamOptions, is_xadd: bool) -> None:
-    if options.limit > 0 and options.strategy == 0:
+def _validate_trim_options(options: StreamOptions, is_xadd: bool) -> None:
+    if options.trim_limit > 0 and options.trim_strategy == 0:
         raise _LIMIT_WITHOUT_STRATEGY
-    if not is_xadd and options.strategy == 0:
+    if not is_xadd and options.trim_strategy == 0:
         raise _TRIM_STRATEGY_MISSING
-    if options.limit >= 0 and not options.is_approximate:
+    if options.trim_limit >= 0 and not options.is_approximate:
         raise _LIMIT_WITH_EXACT_TRIM
 
 
@@ -154,35 +154,35 @@ def _is_idmp_option(call: Call, position: int) -> bool:
 
 def _parse_idmp_option(call: Call, options: StreamOptions, position: int) -> int:
     """Parse an IDMP or IDMPAUTO option and return the position of its last argument."""
-    if options.producer > 0:
+    if options.idmp_arg_index > 0:
         raise _IDMP_SPECIFIED_TWICE
-    options.producer = position
+    options.idmp_arg_index = position
     has_idempotent_id = call.is_option(position, b"IDMP")
-    if size_of(call.arg(position + 1)) == 0:
+    if slice_length(call.arg(position + 1)) == 0:
         if has_idempotent_id:
             raise _IDMP_PRODUCER_EMPTY
         raise _IDMPAUTO_PRODUCER_EMPTY
-    if has_idempotent_id and size_of(call.arg(position + 2)) == 0:
+    if has_idempotent_id and slice_length(call.arg(position + 2)) == 0:
         raise _IDEMPOTENT_ID_EMPTY
     return position + 2 if has_idempotent_id else position + 1
 
 
 def _parse_trim_threshold(call: Call, options: StreamOptions, position: int) -> int:
     """Parse `MAXLEN|MINID [=|~] threshold` and return the position of the threshold."""
-    if options.strategy > 0:
+    if options.trim_strategy > 0:
         raise _MAXLEN_MINID_CONFLICT
-    options.strategy = _MAXLEN if call.is_option(position, b"MAXLEN") else _MINID
+    options.trim_strategy = _MAXLEN if call.is_option(position, b"MAXLEN") else _MINID
     position += 1
     if position + 1 < call.count and (
         call.is_option(position, b"~") or call.is_option(position, b"=")
     ):
         options.is_approximate = call.is_option(position, b"~")
         position += 1
-    if options.strategy == _MINID:
-        options.lowest = parse_stream_id(call.arg(position))
+    if options.trim_strategy == _MINID:
+        options.trim_minid = parse_stream_id(call.arg(position))
         return position
-    options.longest = call.integer(position)
-    if options.longest < 0:
+    options.trim_maxlen = call.int_arg(position)
+    if options.trim_maxlen < 0:
         raise _MAXLEN_NEGATIVE
     return position
 
@@ -192,21 +192,23 @@ def _parse_trim_threshold(call: Call, options: StreamOptions, position: int) -> 
 
 def _trim(call: Call, stream: StreamValue, options: StreamOptions) -> int:
     """Trim the stream and return the number of deleted entries."""
-    if options.references == _ACKED:
+    if options.reference_policy == _ACKED:
         return _trim_acknowledged(call, stream, options)
-    limit = max(options.limit, 0)
-    if options.limit < 0 and options.is_approximate:
+    limit = max(options.trim_limit, 0)
+    if options.trim_limit < 0 and options.is_approximate:
         entries = stream.limits.stream_node_max_entries
         limit = _APPROX_TRIM_ENTRIES_DEFAULT
         if entries > 0:
             limit = min(entries * _APPROX_TRIM_NODES_MAX, _APPROX_TRIM_ENTRIES_MAX)
     first_id = stream.first_id
-    if options.strategy == _MAXLEN:
-        count = stream.trim_to_length(options.longest, options.is_approximate, limit)
+    if options.trim_strategy == _MAXLEN:
+        count = stream.trim_to_length(options.trim_maxlen, options.is_approximate, limit)
     else:
-        count = stream.trim_below(options.lowest, options.is_approximate, limit)
-    if count > 0 and options.references == _DELREF:
-        stream.forget(first_id, stream.first_id - 1 if stream.size > 0 else stream.last_id)
+        count = stream.trim_below(options.trim_minid, options.is_approximate, limit)
+    if count > 0 and options.reference_policy == _DELREF:
+        stream.remove_pending_in_range(
+            first_id, stream.first_id - 1 if stream.size > 0 else stream.last_id
+        )
     return count
 
 
@@ -216,17 +218,19 @@ def _trim_acknowledged(call: Call, stream: StreamValue, options: StreamOptions) 
     This always trims exactly, which is also valid for `~`.
     """
     max_deletions = stream.size
-    if options.strategy == _MAXLEN:
-        max_deletions = max(stream.size - options.longest, 0)
-    if options.limit > 0:
-        max_deletions = min(max_deletions, options.limit)
+    if options.trim_strategy == _MAXLEN:
+        max_deletions = max(stream.size - options.trim_maxlen, 0)
+    if options.trim_limit > 0:
+        max_deletions = min(max_deletions, options.trim_limit)
     count = 0
     next_id = stream.first_id
     while count < max_deletions:
         stream.seek(next_id, LARGEST_ID, False)
-        if not stream.step() or (options.strategy == _MINID and stream.entry_id >= options.lowest):
+        if not stream.next_entry() or (
+            options.trim_strategy == _MINID and stream.current_entry_id >= options.trim_minid
+        ):
             break
-        entry_id = stream.entry_id
+        entry_id = stream.current_entry_id
         if not stream.is_referenced(entry_id):
             stream.delete(entry_id)
             _propagate_deletion(call, entry_id)
@@ -243,13 +247,13 @@ def _propagate_deletion(call: Call, entry_id: StreamId) -> None:
     propagate_stream_id(call, entry_id)
 
 
-def _add_exact_trim_args(call: Call, stream: StreamValue, options: StreamOptions) -> None:
+def _propagate_exact_trim_args(call: Call, stream: StreamValue, options: StreamOptions) -> None:
     """Propagate the key and the exact trimming options that reproduce the result.
 
     `_exact_trim_arg_count` returns the number of arguments added.
     """
     call.propagate_arg(call.arg(1))
-    if options.strategy == _MAXLEN:
+    if options.trim_strategy == _MAXLEN:
         call.propagate_literal(b"MAXLEN")
         call.propagate_literal(b"=")
         call.propagate_integer(stream.size)
@@ -257,12 +261,12 @@ def _add_exact_trim_args(call: Call, stream: StreamValue, options: StreamOptions
         call.propagate_literal(b"MINID")
         call.propagate_literal(b"=")
         propagate_stream_id(call, stream.first_id if stream.size > 0 else LARGEST_ID)
-    if options.references == _DELREF:
+    if options.reference_policy == _DELREF:
         call.propagate_literal(b"DELREF")
 
 
 def _exact_trim_arg_count(options: StreamOptions) -> int:
-    return 5 if options.references == _DELREF else 4
+    return 5 if options.reference_policy == _DELREF else 4
 
 
 @command(f"XTRIM key {_TRIM_SYNTAX} {REFERENCE_POLICY_SYNTAX}", "write", DELETE_KEY, arity=-4)
@@ -280,10 +284,10 @@ def xtrim(call: Call) -> None:
     call.reply_integer(trimmed)
     if trimmed == 0:
         return
-    if options.is_approximate and options.references != _ACKED:
+    if options.is_approximate and options.reference_policy != _ACKED:
         call.propagate_as(b"XTRIM", _exact_trim_arg_count(options))
-        _add_exact_trim_args(call, stream, options)
-    call.changed(stream, b"xtrim", trimmed)
+        _propagate_exact_trim_args(call, stream, options)
+    call.record_change(stream, b"xtrim", trimmed)
 
 
 # --- adding ----------------------------------------------------------------------------------
@@ -305,32 +309,32 @@ def xtrim(call: Call) -> None:
 def xadd(call: Call) -> None:
     """Appends an entry to a stream; returns its ID."""
     options = _parse_xadd_xtrim_options(call, True)
-    position = options.position
+    position = options.id_or_first_key_index
     if call.count - position < 3 or (call.count - position) % 2 == 0:
         raise _XADD_ARITY_ERROR
     is_automatic = call.is_option(position, b"*")
-    if options.given_id == 0 and not is_automatic and not has_open_sequence(call.arg(position)):
-        raise _ID_ZERO
+    if options.given_id == 0 and not is_automatic and not has_auto_sequence(call.arg(position)):
+        raise _ID_IS_ZERO_ERROR
     stream = stream_at(call, 1)
-    if call.is_missing and not options.may_create:
+    if call.is_key_missing and not options.may_create_stream:
         call.reply_null()
         return
-    if options.producer > 0:
+    if options.idmp_arg_index > 0:
         # A replicated command has an explicit ID, because the primary already generated it.
-        if not is_automatic and call.may_expire():
+        if not is_automatic and call.may_delete_expired_keys():
             raise _IDMP_WITH_EXPLICIT_ID
-        known_id = known_entry(call, stream, options.producer, position + 1)
+        known_id = find_idempotent_duplicate(call, stream, options.idmp_arg_index, position + 1)
         if known_id > 0:
             reply_id(call, known_id)
             return
     entry_id = _choose_entry_id(call, stream, options.given_id, position)
     size = 0
     for index in range(position + 1, call.count):
-        size += size_of(call.arg(index))
+        size += slice_length(call.arg(index))
     if size > _ENTRY_BYTES_MAX:
         raise _ENTRY_TOO_LARGE
     append_entry_from_args(call, stream, entry_id, position + 1)
-    _finish_xadd(call, stream, options, entry_id)
+    _trim_and_propagate_xadd(call, stream, options, entry_id)
     reply_id(call, entry_id)
 
 
@@ -344,7 +348,7 @@ def _choose_entry_id(
     if call.is_option(position, b"*"):
         return max(stream_id(call.now_ms, 0), last_id + 1)
     if (
-        has_open_sequence(call.arg(position))
+        has_auto_sequence(call.arg(position))
         and given_id <= last_id < given_id + stream_id(1, 0) - 1
     ):
         return last_id + 1
@@ -353,42 +357,44 @@ def _choose_entry_id(
     return given_id
 
 
-def _finish_xadd(
+def _trim_and_propagate_xadd(
     call: Call, stream: StreamValue, options: StreamOptions, entry_id: StreamId
 ) -> None:
     """Trim after an addition, and propagate both."""
-    if options.references == _ACKED:
+    if options.reference_policy == _ACKED:
         _propagate_xadd(call, stream, options, entry_id)
-    trimmed = _trim(call, stream, options) if options.strategy > 0 else 0
-    if options.references != _ACKED:
+    trimmed = _trim(call, stream, options) if options.trim_strategy > 0 else 0
+    if options.reference_policy != _ACKED:
         _propagate_xadd(call, stream, options, entry_id)
-    if options.producer > 0 and stream.has_entry(entry_id):
+    if options.idmp_arg_index > 0 and stream.has_entry(entry_id):
         # Propagate this as a separate command, so that servers without XIDMPRECORD still get the
         # entry.
-        record_idempotency_id(call, stream, options.producer, options.position + 1, entry_id)
-    call.changed(stream, b"xadd", 1)
+        record_idempotency_id(
+            call, stream, options.idmp_arg_index, options.id_or_first_key_index + 1, entry_id
+        )
+    call.record_change(stream, b"xadd", 1)
     if trimmed > 0:
-        call.changed_ignoring_watch(1, b"xtrim", 0)
+        call.record_change_ignoring_watch(1, b"xtrim", 0)
 
 
 def _propagate_xadd(
     call: Call, stream: StreamValue, options: StreamOptions, entry_id: StreamId
 ) -> None:
-    first = options.position + 1
+    first = options.id_or_first_key_index + 1
     count = call.count - first + 1
-    if options.references == _ACKED:
+    if options.reference_policy == _ACKED:
         call.propagate_as(b"XADD", count + 1)
         call.propagate_arg(call.arg(1))
     elif options.is_approximate:
         call.propagate_as(b"XADD", count + _exact_trim_arg_count(options))
-        _add_exact_trim_args(call, stream, options)
+        _propagate_exact_trim_args(call, stream, options)
     else:
-        producer = options.producer
+        producer = options.idmp_arg_index
         after = producer
         if producer > 0:
             after = producer + (3 if call.is_option(producer, b"IDMP") else 2)
-        call.propagate_as(b"XADD", count + options.position - 1 - (after - producer))
-        for index in range(1, options.position):
+        call.propagate_as(b"XADD", count + options.id_or_first_key_index - 1 - (after - producer))
+        for index in range(1, options.id_or_first_key_index):
             if not producer <= index < after:
                 call.propagate_arg(call.arg(index))
     propagate_stream_id(call, entry_id)
@@ -405,7 +411,7 @@ def _propagate_xadd(
 def xdel(call: Call) -> None:
     """Deletes entries by ID; returns the number of entries deleted."""
     stream = stream_at(call, 1)
-    if call.is_missing:
+    if call.is_key_missing:
         call.reply_integer(0)
         return
     for index in range(2, call.count):
@@ -416,13 +422,13 @@ def xdel(call: Call) -> None:
             deleted += 1
     call.reply_integer(deleted)
     if deleted > 0:
-        call.changed(stream, b"xdel", deleted)
+        call.record_change(stream, b"xdel", deleted)
 
 
 # --- reading ---------------------------------------------------------------------------------
 
 
-@command("XLEN key", "readonly fast", READ_METADATA_KEY)
+@command("XLEN key", "readonly fast", READ_KEY_WITHOUT_VALUE)
 @since("5.0.0")
 @in_core
 def xlen(call: Call) -> None:
@@ -451,18 +457,18 @@ def _reply_range(call: Call, start: StreamId, end: StreamId, is_reversed: bool) 
     for position in range(4, call.count, 2):
         if position + 1 == call.count or not call.is_option(position, b"COUNT"):
             raise SYNTAX_ERROR
-        limit = max(call.integer(position + 1), 0)
+        limit = max(call.int_arg(position + 1), 0)
     stream = stream_at(call, 1)
-    if call.is_missing:
+    if call.is_key_missing:
         call.reply_array(0)
         return
     if limit == 0:
         call.reply_null_array()
         return
-    reply_start = call.position()
+    reply_start = call.reply_position()
     count = 0
     stream.seek(start, end, is_reversed)
-    while count != limit and stream.step():
+    while count != limit and stream.next_entry():
         reply_entry(call, stream, 2)
         count += 1
-    call.wrap_array(reply_start, count)
+    call.wrap_replies_in_array(reply_start, count)

@@ -7,15 +7,15 @@ and CVE-2023-28425).
 
 from typing import Final
 
-from ...slots.keyspec import key_range
+from ...slots.keyspec import key_range_spec
 from ..core import in_core
-from ..core.call.call import Call, check_length, parse_int_or_raise, size_of, substring
+from ..core.call.call import Call, check_string_length, parse_int_or_raise, slice_length, substring
 from ..dispatch.registry import (
-    EDITS_STRING,
+    EDITS_STRING_TRAITS,
     INSERT_KEY,
     READ_KEY,
-    READ_METADATA_KEY,
-    READS_STRING,
+    READ_KEY_WITHOUT_VALUE,
+    READS_STRING_TRAITS,
     UPDATE_KEY,
     command_group,
     since,
@@ -23,7 +23,7 @@ from ..dispatch.registry import (
 from ..dispatch.session import Session
 from ..errors import OFFSET_OUT_OF_RANGE, CommandError
 from ..resp.encoder import ZERO, array_header, bulk, integer
-from ..values.lcs import CommonSubsequence, common_subsequence, fits_memory, lcs_length
+from ..values.lcs import CommonSubsequence, common_subsequence, lcs_length, table_fits_memory_limit
 from .arguments import parse_options
 
 command = command_group("string")
@@ -36,19 +36,19 @@ _LCS_TOO_LARGE: Final = CommandError(
 )
 
 
-@command("APPEND key value", "write denyoom fast", INSERT_KEY, traits=EDITS_STRING)
+@command("APPEND key value", "write denyoom fast", INSERT_KEY, traits=EDITS_STRING_TRAITS)
 @since("2.0.0", "O(1), spread over many calls")
 @in_core
 def append(call: Call) -> None:
     """Appends to a string."""
-    old, suffix = call.string(1), call.arg(2)
-    length = size_of(old) + size_of(suffix)
-    call.check_length(length)
+    old, suffix = call.key_string(1), call.arg(2)
+    length = slice_length(old) + slice_length(suffix)
+    call.check_string_length(length)
     call.append_string(1, old, suffix, b"append")
     call.reply_integer(length)
 
 
-@command("STRLEN key", "readonly fast", READ_METADATA_KEY, traits=READS_STRING)
+@command("STRLEN key", "readonly fast", READ_KEY_WITHOUT_VALUE, traits=READS_STRING_TRAITS)
 @since("2.2.0")
 @in_core
 def strlen(call: Call) -> None:
@@ -56,7 +56,7 @@ def strlen(call: Call) -> None:
     call.reply_integer(call.string_size(1))
 
 
-@command("SETRANGE key offset value", "write denyoom", UPDATE_KEY, traits=EDITS_STRING)
+@command("SETRANGE key offset value", "write denyoom", UPDATE_KEY, traits=EDITS_STRING_TRAITS)
 @since("2.2.0", "O(N), N bytes from the offset to the end of what is written")
 def setrange(session: Session, args: list[bytes]) -> bytes:
     """Overwrites a part of a string, which is extended with zeros if necessary."""
@@ -69,18 +69,18 @@ def setrange(session: Session, args: list[bytes]) -> bytes:
     if not text:
         return ZERO if value is None else integer(len(value))
     end = offset + len(text)
-    check_length(session, end)
+    check_string_length(session, end)
     buffer = value if type(value) is bytearray else bytearray(value or b"")
     if len(buffer) < offset:
         buffer.extend(bytes(offset - len(buffer)))
     buffer[offset:end] = text
     if buffer is not value:
-        db.put(key, buffer)
-    db.changed(key, "$", b"setrange")
+        db.set_keeping_ttl(key, buffer)
+    db.record_change(key, "$", b"setrange")
     return integer(len(buffer))
 
 
-@command("GETRANGE key start end", "readonly", READ_KEY, traits=READS_STRING)
+@command("GETRANGE key start end", "readonly", READ_KEY, traits=READS_STRING_TRAITS)
 @since("2.4.0", "O(N), N bytes returned")
 @in_core
 def getrange(call: Call) -> None:
@@ -89,9 +89,9 @@ def getrange(call: Call) -> None:
 
 
 def _reply_substring(call: Call) -> None:
-    start, end = call.integer(2), call.integer(3)
-    text = call.string(1)
-    length = size_of(text)
+    start, end = call.int_arg(2), call.int_arg(3)
+    text = call.key_string(1)
+    length = slice_length(text)
     if start < 0 and end < 0 and start > end:
         length = 0
     if start < 0:
@@ -103,7 +103,7 @@ def _reply_substring(call: Call) -> None:
     call.reply_bulk(substring(text, start, end + 1) if start <= end else substring(text, 0, 0))
 
 
-@command("SUBSTR key start end", "readonly", READ_KEY, traits=READS_STRING)
+@command("SUBSTR key start end", "readonly", READ_KEY, traits=READS_STRING_TRAITS)
 @since("1.0.0", "O(N), N bytes returned", deprecated=("2.0.0", "`GETRANGE`"))
 @in_core
 def substr(call: Call) -> None:
@@ -114,8 +114,8 @@ def substr(call: Call) -> None:
 @command(
     "LCS key1:key key2:key [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]",
     "readonly",
-    (key_range(1, "RO", "ACCESS", last=1),),
-    traits=READS_STRING,
+    (key_range_spec(1, "RO", "ACCESS", last=1),),
+    traits=READS_STRING_TRAITS,
 )
 @since("7.0.0", "O(N*M), the lengths of both strings")
 def lcs(session: Session, args: list[bytes]) -> bytes:
@@ -130,7 +130,7 @@ def lcs(session: Session, args: list[bytes]) -> bytes:
     if "LEN" in options and "IDX" in options:
         raise _LCS_LEN_AND_INDEX_CONFLICT
     one, other = bytes(left or b""), bytes(right or b"")
-    if not fits_memory(len(one), len(other), session.context.config.proto_max_bulk_len):
+    if not table_fits_memory_limit(len(one), len(other), session.context.config.proto_max_bulk_len):
         raise _LCS_TOO_LARGE
     if "LEN" in options:
         return integer(lcs_length(one, other))
@@ -143,7 +143,7 @@ def lcs(session: Session, args: list[bytes]) -> bytes:
 
 
 def _lcs_matches_reply(common: CommonSubsequence, min_match_len: int, with_lengths: bool) -> bytes:
-    matches = common.matches_of_length(min_match_len)
+    matches = common.matches_with_min_length(min_match_len)
     parts = [bulk(b"matches"), array_header(len(matches))]
     for match in matches:
         parts.append(array_header(3 if with_lengths else 2))

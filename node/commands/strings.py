@@ -7,7 +7,7 @@ the command later.
 from collections.abc import Sequence
 from typing import Final
 
-from ...slots.keyspec import key_range, one_key
+from ...slots.keyspec import key_range_spec, single_key_spec
 from ..core import in_core
 from ..core.call.call import (
     INTEGER_MAXIMUM,
@@ -21,12 +21,12 @@ from ..core.call.call import (
 from ..dispatch.acl.access import READ_WRITE, WRITE
 from ..dispatch.registry import (
     DELETE_KEY,
-    EDITS_STRING,
+    EDITS_STRING_TRAITS,
     READ_DELETE_KEY,
     READ_KEY,
     READ_UPDATE_KEY,
-    READS_STRING,
-    REPLACES_STRING,
+    READS_STRING_TRAITS,
+    REPLACES_STRING_TRAITS,
     Trait,
     command_group,
     since,
@@ -53,8 +53,8 @@ _IFNE: Final = 4
 _IFDEQ: Final = 5
 _IFDNE: Final = 6
 #: The options of SET that reveal information about the old value.
-_READING_OPTIONS: Final = VALUE_CONDITIONS | {b"GET"}
-_OPTIONS_WITH_OLD_VALUE: Final = _READING_OPTIONS | {b"NX", b"XX"}
+_OPTIONS_REVEALING_OLD_VALUE: Final = VALUE_CONDITIONS | {b"GET"}
+_OPTIONS_NEEDING_OLD_VALUE: Final = _OPTIONS_REVEALING_OLD_VALUE | {b"NX", b"XX"}
 
 _BAD_SET_EXPIRE_TIME: Final = CommandError(b"ERR invalid expire time in 'set' command")
 _BAD_SETEX_EXPIRE_TIME: Final = CommandError(b"ERR invalid expire time in 'setex' command")
@@ -108,40 +108,42 @@ def _parse_expiry_unit(call: Call, index: int) -> int:
 
 
 def _reply_string(call: Call, text: Slice) -> None:
-    if call.is_missing:
+    if call.is_key_missing:
         call.reply_null()
     else:
         call.reply_bulk(text)
 
 
 @in_core
-def _get_if_found(call: Call) -> None:
-    text = call.string(1)
-    if not call.is_missing:
+def _get_if_key_cached(call: Call) -> None:
+    text = call.key_string(1)
+    if not call.is_key_missing:
         call.reply_bulk(text)
 
 
-@command("GET key", "readonly fast", READ_KEY, if_found=_get_if_found, traits=READS_STRING)
+@command(
+    "GET key", "readonly fast", READ_KEY, if_found=_get_if_key_cached, traits=READS_STRING_TRAITS
+)
 @since("1.0.0")
 @in_core
 def get(call: Call) -> None:
     """Returns the string value of a key."""
-    _reply_string(call, call.string(1))
+    _reply_string(call, call.key_string(1))
 
 
-def _set_key_access(args: Sequence[bytes]) -> int:
+def _key_access_of_set(args: Sequence[bytes]) -> int:
     for arg in args[3:]:
-        if arg.upper() in _READING_OPTIONS:
+        if arg.upper() in _OPTIONS_REVEALING_OLD_VALUE:
             return READ_WRITE
     return WRITE
 
 
-def _set_needs_value(args: Sequence[bytes]) -> bool:
-    return any(arg.upper() in _OPTIONS_WITH_OLD_VALUE for arg in args[3:])
+def _set_needs_existing_value(args: Sequence[bytes]) -> bool:
+    return any(arg.upper() in _OPTIONS_NEEDING_OLD_VALUE for arg in args[3:])
 
 
 @in_core
-def _set_if_found(call: Call) -> None:
+def _set_unless_old_value_uncached(call: Call) -> None:
     for index in range(3, call.count):
         if (
             _parse_set_condition(call, index) or call.is_option(index, b"GET")
@@ -157,14 +159,14 @@ def _set_if_found(call: Call) -> None:
     "PXAT unix-time-milliseconds|KEEPTTL)]",
     "write denyoom",
     (
-        one_key(
+        single_key_spec(
             1, "RW", "ACCESS", "UPDATE", "VARIABLE_FLAGS", notes="Only `GET` and `IF...` read it"
         ),
     ),
-    access=_set_key_access,
-    if_found=_set_if_found,
-    traits=EDITS_STRING,
-    needs_value=_set_needs_value,
+    access=_key_access_of_set,
+    if_found=_set_unless_old_value_uncached,
+    traits=EDITS_STRING_TRAITS,
+    needs_value=_set_needs_existing_value,
 )
 @since("1.0.0")
 @in_core
@@ -217,21 +219,21 @@ def _set_with_options(call: Call) -> None:
         index += 1
     expire_at_ms = KEEP_TTL if unit == _KEEPTTL else NEVER_EXPIRES
     if amount_index:
-        expire_at_ms = to_expire_at_ms(call.integer(amount_index), unit, call.now_ms)
+        expire_at_ms = to_expire_at_ms(call.int_arg(amount_index), unit, call.now_ms)
         if not expire_at_ms:
             raise _BAD_SET_EXPIRE_TIME
     if returns_old_value:
-        _reply_string(call, call.read_string(1))
+        _reply_string(call, call.key_string_as_read(1))
     if condition and not _is_condition_met(call, condition, expected_index):
         if not returns_old_value:
             call.reply_null()
         return
     if not returns_old_value:
         call.reply_ok()
-    if amount_index and expire_at_ms <= call.now_ms and call.may_expire():
+    if amount_index and expire_at_ms <= call.now_ms and call.may_delete_expired_keys():
         # The new value would already be expired, so just delete the old one.
-        _delete(call)
-        call.count_expired()
+        _delete_and_propagate(call)
+        call.count_expired_key()
         return
     call.set_string(1, call.arg(2), expire_at_ms, b"set")
     if (
@@ -246,9 +248,9 @@ def _set_with_options(call: Call) -> None:
 
 def _is_condition_met(call: Call, condition: int, expected_index: int) -> bool:
     if condition <= _XX:
-        return call.access(1) == (condition == _XX)
-    text = call.string(1)
-    if call.is_missing:
+        return call.access_key(1) == (condition == _XX)
+    text = call.key_string(1)
+    if call.is_key_missing:
         return condition in (_IFNE, _IFDNE)
     if condition <= _IFNE:
         return slices_equal(text, call.arg(expected_index)) == (condition == _IFEQ)
@@ -269,14 +271,14 @@ def _propagate_set(call: Call, value_index: int, expire_at_ms: int) -> None:
 @command(
     "SETEX key seconds value",
     "write denyoom",
-    (one_key(1, "OW", "UPDATE"),),
-    traits=REPLACES_STRING,
+    (single_key_spec(1, "OW", "UPDATE"),),
+    traits=REPLACES_STRING_TRAITS,
 )
 @since("2.0.0")
 @in_core
 def setex(call: Call) -> None:
     """Sets a string and its time to live in seconds."""
-    expire_at_ms = to_expire_at_ms(call.integer(2), _EX, call.now_ms)
+    expire_at_ms = to_expire_at_ms(call.int_arg(2), _EX, call.now_ms)
     if not expire_at_ms:
         raise _BAD_SETEX_EXPIRE_TIME
     _set_with_expiry(call, expire_at_ms)
@@ -285,14 +287,14 @@ def setex(call: Call) -> None:
 @command(
     "PSETEX key milliseconds value",
     "write denyoom",
-    (one_key(1, "OW", "UPDATE"),),
-    traits=REPLACES_STRING,
+    (single_key_spec(1, "OW", "UPDATE"),),
+    traits=REPLACES_STRING_TRAITS,
 )
 @since("2.6.0")
 @in_core
 def psetex(call: Call) -> None:
     """Sets a string and its time to live in milliseconds."""
-    expire_at_ms = to_expire_at_ms(call.integer(2), _PX, call.now_ms)
+    expire_at_ms = to_expire_at_ms(call.int_arg(2), _PX, call.now_ms)
     if not expire_at_ms:
         raise _BAD_PSETEX_EXPIRE_TIME
     _set_with_expiry(call, expire_at_ms)
@@ -305,24 +307,27 @@ def _set_with_expiry(call: Call, expire_at_ms: int) -> None:
 
 
 @command(
-    "SETNX key value", "write denyoom fast", (one_key(1, "OW", "INSERT"),), traits=EDITS_STRING
+    "SETNX key value",
+    "write denyoom fast",
+    (single_key_spec(1, "OW", "INSERT"),),
+    traits=EDITS_STRING_TRAITS,
 )
 @since("1.0.0")
 @in_core
 def setnx(call: Call) -> None:
     """Sets a string, unless the key exists."""
-    is_new = not call.access(1)
+    is_new = not call.access_key(1)
     if is_new:
         call.set_string(1, call.arg(2), NEVER_EXPIRES, b"set")
     call.reply_integer(is_new)
 
 
-@command("GETSET key value", "write denyoom fast", READ_UPDATE_KEY, traits=EDITS_STRING)
+@command("GETSET key value", "write denyoom fast", READ_UPDATE_KEY, traits=EDITS_STRING_TRAITS)
 @since("1.0.0", deprecated=("6.2.0", "`SET` with the `GET` option"))
 @in_core
 def getset(call: Call) -> None:
     """Sets a string, and returns the old one."""
-    _reply_string(call, call.read_string(1))
+    _reply_string(call, call.key_string_as_read(1))
     call.set_string(1, call.arg(2), NEVER_EXPIRES, b"set")
     _propagate_set(call, 2, NEVER_EXPIRES)
 
@@ -331,32 +336,36 @@ def getset(call: Call) -> None:
     "GETDEL key",
     "write fast",
     READ_DELETE_KEY,
-    traits=(Trait.READS_THROUGH, Trait.CHANGES_STRING, Trait.ALWAYS_DELETES),
+    traits=(
+        Trait.LOADS_MISSING_FROM_SOURCE,
+        Trait.WRITES_TO_SOURCE,
+        Trait.ALWAYS_DELETES_SOURCE_ROW,
+    ),
 )
 @since("6.2.0")
 @in_core
 def getdel(call: Call) -> None:
     """Returns a string and deletes the key."""
-    _reply_string(call, call.read_string(1))
-    if not call.is_missing:
-        _delete(call)
+    _reply_string(call, call.key_string_as_read(1))
+    if not call.is_key_missing:
+        _delete_and_propagate(call)
 
 
-def _delete(call: Call) -> None:
+def _delete_and_propagate(call: Call) -> None:
     if call.delete(1, b"del"):
         call.propagate_as(b"DEL", 1)
         call.propagate_arg(call.arg(1))
 
 
-@command("DELIFEQ key value", "write fast", DELETE_KEY, traits=EDITS_STRING)
+@command("DELIFEQ key value", "write fast", DELETE_KEY, traits=EDITS_STRING_TRAITS)
 @since("9.0.0")
 @in_core
 def delifeq(call: Call) -> None:
     """Deletes a key if its string equals the given one, for example to release a lock."""
-    text = call.string(1)
-    is_equal = not call.is_missing and slices_equal(text, call.arg(2))
+    text = call.key_string(1)
+    is_equal = not call.is_key_missing and slices_equal(text, call.arg(2))
     if is_equal:
-        _delete(call)
+        _delete_and_propagate(call)
     call.reply_integer(is_equal)
 
 
@@ -364,8 +373,12 @@ def delifeq(call: Call) -> None:
     "GETEX key [expiration:oneof(EX seconds|PX milliseconds|EXAT unix-time-seconds|"
     "PXAT unix-time-milliseconds|PERSIST)]",
     "write fast",
-    (one_key(1, "RW", "ACCESS", "UPDATE", notes="RW and UPDATE because it changes the TTL"),),
-    traits=READS_STRING,
+    (
+        single_key_spec(
+            1, "RW", "ACCESS", "UPDATE", notes="RW and UPDATE because it changes the TTL"
+        ),
+    ),
+    traits=READS_STRING_TRAITS,
 )
 @since("6.2.0")
 @in_core
@@ -383,23 +396,23 @@ def getex(call: Call) -> None:
         else:
             raise SYNTAX_ERROR
         index += 1
-    text = call.read_string(1)
+    text = call.key_string_as_read(1)
     _reply_string(call, text)
-    if call.is_missing or not unit:
+    if call.is_key_missing or not unit:
         return
     if unit == _PERSIST:
         if call.expire_at_ms(1) != NEVER_EXPIRES:
-            call.expire_at(1, NEVER_EXPIRES, b"persist")
+            call.set_expiry(1, NEVER_EXPIRES, b"persist")
             call.propagate_as(b"PERSIST", 1)
             call.propagate_arg(call.arg(1))
         return
-    expire_at_ms = to_expire_at_ms(call.integer(amount_index), unit, call.now_ms)
+    expire_at_ms = to_expire_at_ms(call.int_arg(amount_index), unit, call.now_ms)
     if not expire_at_ms:
         raise _BAD_GETEX_EXPIRE_TIME
-    if expire_at_ms <= call.now_ms and call.may_expire():
-        _delete(call)
+    if expire_at_ms <= call.now_ms and call.may_delete_expired_keys():
+        _delete_and_propagate(call)
     else:
-        call.expire_at(1, expire_at_ms, b"expire")
+        call.set_expiry(1, expire_at_ms, b"expire")
         call.propagate_as(b"PEXPIREAT", 2)
         call.propagate_arg(call.arg(1))
         call.propagate_integer(expire_at_ms)
@@ -409,12 +422,12 @@ def getex(call: Call) -> None:
 
 
 @in_core
-def _mget_if_all_found(call: Call) -> None:
-    start = call.position()
+def _mget_if_all_keys_cached(call: Call) -> None:
+    start = call.reply_position()
     call.reply_array(call.count - 1)
     for index in range(1, call.count):
-        text = call.maybe_string(index)
-        if call.is_missing:
+        text = call.key_string_ignoring_type(index)
+        if call.is_key_missing:
             call.discard_reply_since(start)
             return
         call.reply_bulk(text)
@@ -423,9 +436,9 @@ def _mget_if_all_found(call: Call) -> None:
 @command(
     "MGET key...",
     "readonly fast",
-    (key_range(1, "RO", "ACCESS"),),
-    if_found=_mget_if_all_found,
-    traits=READS_STRING,
+    (key_range_spec(1, "RO", "ACCESS"),),
+    if_found=_mget_if_all_keys_cached,
+    traits=READS_STRING_TRAITS,
 )
 @since("1.0.0", "O(N), N keys", tips="request_policy:multi_shard")
 @in_core
@@ -434,14 +447,14 @@ def mget(call: Call) -> None:
     call.reply_array(call.count - 1)
     for index in range(1, call.count):
         call.prefetch_keys(index, 1)
-        _reply_string(call, call.maybe_string(index))
+        _reply_string(call, call.key_string_ignoring_type(index))
 
 
 @command(
     "MSET (key value)...",
     "write denyoom",
-    (key_range(1, "OW", "UPDATE", step=2),),
-    traits=(Trait.LINEAR_IN_ARGS, Trait.CHANGES_STRING),
+    (key_range_spec(1, "OW", "UPDATE", step=2),),
+    traits=(Trait.LINEAR_IN_ARGS, Trait.WRITES_TO_SOURCE),
 )
 @since("1.0.1", "O(N), N keys", tips="request_policy:multi_shard response_policy:all_succeeded")
 @in_core
@@ -456,8 +469,8 @@ def mset(call: Call) -> None:
 @command(
     "MSETNX (key value)...",
     "write denyoom",
-    (key_range(1, "OW", "INSERT", step=2),),
-    traits=EDITS_STRING,
+    (key_range_spec(1, "OW", "INSERT", step=2),),
+    traits=EDITS_STRING_TRAITS,
 )
 @since("1.0.1", "O(N), N keys")
 @in_core
@@ -467,7 +480,7 @@ def msetnx(call: Call) -> None:
         raise _MSETNX_ARITY_ERROR
     # All keys are checked before the first is set, so a key may be named twice.
     for index in range(1, call.count, 2):
-        if call.access(index):
+        if call.access_key(index):
             call.reply_integer(0)
             return
     _set_key_value_pairs(call)

@@ -9,14 +9,14 @@ from typing import Final
 
 from attrs import define, frozen
 
-from ...slots.keyspec import keynum, one_key
+from ...slots.keyspec import keynum_spec, single_key_spec
 from ..data.database import Database
 from ..dispatch.acl.access import READ_WRITE, WRITE
 from ..dispatch.registry import (
-    EDITS_STRING,
+    EDITS_STRING_TRAITS,
     READ_KEY,
     READ_UPDATE_KEY,
-    READS_STRING,
+    READS_STRING_TRAITS,
     command_group,
     since,
 )
@@ -32,8 +32,8 @@ from ..values.numbers import (
     LongDouble,
     add_long_doubles,
     format_long_double,
-    is_less,
-    negated,
+    is_long_double_less,
+    negate_long_double,
     parse_integer,
     parse_long_double,
 )
@@ -42,7 +42,7 @@ from .strings import parse_expiry_ms
 command = command_group("string")
 
 _TTL_UNITS: Final = frozenset({b"EX", b"PX", b"EXAT", b"PXAT"})
-_KEY_COUNT_MAX: Final = 2**31 - 1
+_MSETEX_NUMKEYS_MAX: Final = 2**31 - 1
 
 _LBOUND_ABOVE_UBOUND: Final = CommandError(b"ERR LBOUND can't be greater than UBOUND")
 
@@ -50,11 +50,11 @@ _LBOUND_ABOVE_UBOUND: Final = CommandError(b"ERR LBOUND can't be greater than UB
 # --- digests and deletion ------------------------------------------------------------------------
 
 
-@command("DIGEST key", "readonly fast", READ_KEY, traits=READS_STRING)
+@command("DIGEST key", "readonly fast", READ_KEY, traits=READS_STRING_TRAITS)
 @since("8.4.0", "O(N), N bytes")
 def digest_(session: Session, args: list[bytes]) -> bytes:
     """Returns the XXH3 digest of a string, for the conditions IFDEQ and IFDNE."""
-    value = session.db.string(args[1])
+    value = session.db.get_string(args[1])
     return session.encoder.null if value is None else bulk(digest(value))
 
 
@@ -66,9 +66,9 @@ def _delex_key_access(args: Sequence[bytes]) -> int:
     "DELEX key [condition:oneof(IFEQ comparison-value|IFNE comparison-value|"
     "IFDEQ comparison-digest|IFDNE comparison-digest)]",
     "write fast",
-    (one_key(1, "RW", "DELETE", "VARIABLE_FLAGS"),),
+    (single_key_spec(1, "RW", "DELETE", "VARIABLE_FLAGS"),),
     access=_delex_key_access,
-    traits=EDITS_STRING,
+    traits=EDITS_STRING_TRAITS,
     needs_value=lambda args: len(args) > 2,
 )
 @since("8.4.0", "O(1); with a digest, O(N), N bytes")
@@ -79,7 +79,7 @@ def delex(session: Session, args: list[bytes]) -> bytes:
     db = session.db
     key = args[1]
     if len(args) == 4:
-        value = db.for_write(key)
+        value = db.get_for_write(key)
         if value is None:
             return ZERO
         if type(value) is not bytes and type(value) is not bytearray:
@@ -89,14 +89,14 @@ def delex(session: Session, args: list[bytes]) -> bytes:
             raise CommandError(b"ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
         if not is_condition_met(condition, value, args[3]):
             return ZERO
-    return ONE if _delete(db, key) else ZERO
+    return ONE if _delete_and_propagate(db, key) else ZERO
 
 
-def _delete(db: Database, key: bytes) -> bool:
+def _delete_and_propagate(db: Database, key: bytes) -> bool:
     """Delete a key, propagate that as DEL, and return whether the key existed."""
     if not db.delete(key):
         return False
-    db.changed(key, "g", b"del")
+    db.record_change(key, "g", b"del")
     db.effects.propagate_instead(db.index, (b"DEL", key))
     return True
 
@@ -104,7 +104,7 @@ def _delete(db: Database, key: bytes) -> bool:
 # --- many keys with one TTL ----------------------------------------------------------------------
 
 
-def _msetex_needs_value(args: Sequence[bytes]) -> bool:
+def _msetex_needs_existing_values(args: Sequence[bytes]) -> bool:
     options_index = 2 + 2 * (parse_integer(args[1]) or 0)
     return any(arg.upper() in (b"NX", b"XX") for arg in args[options_index:])
 
@@ -114,15 +114,15 @@ def _msetex_needs_value(args: Sequence[bytes]) -> bool:
     "[expiration:oneof(EX seconds|PX milliseconds|EXAT unix-time-seconds|"
     "PXAT unix-time-milliseconds|KEEPTTL)]",
     "write denyoom",
-    (keynum(1, "OW", "UPDATE", step=2),),
-    traits=EDITS_STRING,
-    needs_value=_msetex_needs_value,
+    (keynum_spec(1, "OW", "UPDATE", step=2),),
+    traits=EDITS_STRING_TRAITS,
+    needs_value=_msetex_needs_existing_values,
 )
 @since("8.4.0", "O(N), N keys", tips="request_policy:multi_shard response_policy:all_succeeded")
 def msetex(session: Session, args: list[bytes]) -> bytes:
     """Sets several strings with the same TTL, optionally only if all or none of them exist."""
     key_count = parse_integer(args[1])
-    if key_count is None or not 1 <= key_count <= _KEY_COUNT_MAX:
+    if key_count is None or not 1 <= key_count <= _MSETEX_NUMKEYS_MAX:
         raise CommandError(b"ERR invalid numkeys value")
     options_index = 2 + 2 * key_count
     if options_index > len(args):
@@ -143,7 +143,7 @@ def msetex(session: Session, args: list[bytes]) -> bytes:
         _set_with_ttl(db, key, value, expire_at_ms, keeps_ttl=expire_at_ms is None)
         if expire_at_ms is not None:
             db.effects.record_event(db.index, key, "g", b"expire")
-        db.changed(key, "$", b"set")
+        db.record_change(key, "$", b"set")
     return ONE
 
 
@@ -170,7 +170,7 @@ def _set_with_ttl(
 ) -> None:
     """Set a string and its TTL, and propagate them as one SET. No event is recorded."""
     if keeps_ttl:
-        db.overwrite(key, value)
+        db.overwrite_keeping_ttl(key, value)
     else:
         db.lookup_no_touch(key)  # Report an expired key before replacing it.
         db.set(key, value)
@@ -189,14 +189,14 @@ class _IncrexOptions:
     """The options of an INCREX."""
 
     is_float: bool = False
-    amount: bytes | None = None
-    lower: bytes | None = None
-    upper: bytes | None = None
+    increment: bytes | None = None
+    lower_bound: bytes | None = None
+    upper_bound: bytes | None = None
     saturates: bool = False
     #: NX, XX or nothing.
     condition: bytes = b""
     #: EX, PX, EXAT, PXAT, PERSIST or nothing.
-    unit: bytes = b""
+    ttl_unit: bytes = b""
     ttl: bytes = b""
     #: ENX: only set the TTL if the key doesn't have one.
     only_if_no_ttl: bool = False
@@ -211,30 +211,30 @@ def _parse_increx_options(args: Sequence[bytes]) -> _IncrexOptions:
         if arg in seen:
             raise SYNTAX_ERROR
         seen.add(arg)
-        if arg in (b"BYINT", b"BYFLOAT") and options.amount is None:
+        if arg in (b"BYINT", b"BYFLOAT") and options.increment is None:
             options.is_float = arg == b"BYFLOAT"
-            options.amount = _next_arg(remaining)
+            options.increment = _next_arg(remaining)
             # Redis checks the increment before it reads the remaining options.
-            (_float_increment if options.is_float else _integer_increment)(options)
+            (_parse_float_increment if options.is_float else _parse_integer_increment)(options)
         elif arg == b"LBOUND":
-            options.lower = _next_arg(remaining)
+            options.lower_bound = _next_arg(remaining)
         elif arg == b"UBOUND":
-            options.upper = _next_arg(remaining)
+            options.upper_bound = _next_arg(remaining)
         elif arg == b"SATURATE":
             options.saturates = True
         elif arg in (b"NX", b"XX") and not options.condition:
             options.condition = arg
-        elif arg in _TTL_UNITS and not options.unit:
-            options.unit = arg
+        elif arg in _TTL_UNITS and not options.ttl_unit:
+            options.ttl_unit = arg
             options.ttl = _next_arg(remaining)
-        elif arg == b"PERSIST" and not (options.unit or options.only_if_no_ttl):
-            options.unit = arg
-        elif arg == b"ENX" and options.unit != b"PERSIST":
+        elif arg == b"PERSIST" and not (options.ttl_unit or options.only_if_no_ttl):
+            options.ttl_unit = arg
+        elif arg == b"ENX" and options.ttl_unit != b"PERSIST":
             options.only_if_no_ttl = True
         else:
             raise SYNTAX_ERROR
-    (_float_bounds if options.is_float else _integer_bounds)(options)
-    if options.only_if_no_ttl and not options.unit:
+    (_parse_float_bounds if options.is_float else _parse_integer_bounds)(options)
+    if options.only_if_no_ttl and not options.ttl_unit:
         raise CommandError(b"ERR ENX flag requires an expiration")
     return options
 
@@ -254,40 +254,40 @@ def _next_arg(remaining: Iterator[bytes]) -> bytes:
     "PXAT unix-time-milliseconds|PERSIST)] [ENX]",
     "write denyoom fast",
     READ_UPDATE_KEY,
-    traits=EDITS_STRING,
+    traits=EDITS_STRING_TRAITS,
 )
 @since("8.8.0")
 def increx(session: Session, args: list[bytes]) -> bytes:
     """Increments a number within bounds and sets its TTL; returns the result and increment."""
     options = _parse_increx_options(args[2:])
     expire_at_ms: int | None = None
-    if options.unit in _TTL_UNITS:
+    if options.ttl_unit in _TTL_UNITS:
         now_ms = session.context.clock.now_ms
-        expire_at_ms = parse_expiry_ms(options.ttl, options.unit, now_ms, b"increx")
+        expire_at_ms = parse_expiry_ms(options.ttl, options.ttl_unit, now_ms, b"increx")
     db = session.db
     key = args[1]
     value = db.string_for_write(key)
     number = None if value is None else bytes(value)
     result = _add_floats(number, options) if options.is_float else _add_integers(number, options)
     is_condition_met = not options.condition or (value is None) == (options.condition == b"NX")
-    if result.total is None or not is_condition_met:
-        return _increx_reply(session, options, result.before, b"0")
+    if result.new_value is None or not is_condition_met:
+        return _increx_reply(session, options, result.old_value, b"0")
     is_volatile = db.expiry(key) is not None
     if is_volatile and options.only_if_no_ttl:
         expire_at_ms = None
-    if expire_at_ms is not None and expire_at_ms <= db.clock.now_ms and db.may_expire():
+    if expire_at_ms is not None and expire_at_ms <= db.clock.now_ms and db.may_delete_expired():
         # The new value would already be expired, so just delete the old one.
-        _delete(db, key)
-        db.count_expired(1)
-        return _increx_reply(session, options, result.total, result.added)
-    keeps_ttl = expire_at_ms is None and options.unit != b"PERSIST"
-    _set_with_ttl(db, key, result.total, expire_at_ms, keeps_ttl=keeps_ttl)
-    db.changed(key, "$", b"incrbyfloat" if options.is_float else b"incrby")
+        _delete_and_propagate(db, key)
+        db.on_keys_expired(1)
+        return _increx_reply(session, options, result.new_value, result.applied_increment)
+    keeps_ttl = expire_at_ms is None and options.ttl_unit != b"PERSIST"
+    _set_with_ttl(db, key, result.new_value, expire_at_ms, keeps_ttl=keeps_ttl)
+    db.record_change(key, "$", b"incrbyfloat" if options.is_float else b"incrby")
     if expire_at_ms is not None:
         db.effects.record_event(db.index, key, "g", b"expire")
-    elif is_volatile and options.unit == b"PERSIST":
+    elif is_volatile and options.ttl_unit == b"PERSIST":
         db.effects.record_event(db.index, key, "g", b"persist")
-    return _increx_reply(session, options, result.total, result.added)
+    return _increx_reply(session, options, result.new_value, result.applied_increment)
 
 
 def _increx_reply(session: Session, options: _IncrexOptions, number: bytes, added: bytes) -> bytes:
@@ -304,26 +304,26 @@ def _increx_reply(session: Session, options: _IncrexOptions, number: bytes, adde
 class _IncrementResult:
     """A number before and after an increment. `total` is None if it is out of bounds."""
 
-    before: bytes
-    total: bytes | None = None
-    added: bytes = b"0"
+    old_value: bytes
+    new_value: bytes | None = None
+    applied_increment: bytes = b"0"
 
 
-def _integer_bounds(options: _IncrexOptions) -> tuple[int, int]:
-    lower = _parse_integer_option(options.lower, b"LBOUND", INTEGER_MINIMUM)
-    upper = _parse_integer_option(options.upper, b"UBOUND", INTEGER_MAXIMUM)
+def _parse_integer_bounds(options: _IncrexOptions) -> tuple[int, int]:
+    lower = _parse_integer_option(options.lower_bound, b"LBOUND", INTEGER_MINIMUM)
+    upper = _parse_integer_option(options.upper_bound, b"UBOUND", INTEGER_MAXIMUM)
     if lower > upper:
         raise _LBOUND_ABOVE_UBOUND
     return lower, upper
 
 
-def _integer_increment(options: _IncrexOptions) -> int:
-    return _parse_integer_option(options.amount, b"Increment", 1)
+def _parse_integer_increment(options: _IncrexOptions) -> int:
+    return _parse_integer_option(options.increment, b"Increment", 1)
 
 
 def _add_integers(value: bytes | None, options: _IncrexOptions) -> _IncrementResult:
-    lower, upper = _integer_bounds(options)
-    increment = _integer_increment(options)
+    lower, upper = _parse_integer_bounds(options)
+    increment = _parse_integer_increment(options)
     number = 0 if value is None else parse_integer(value)
     if number is None:
         raise NOT_AN_INTEGER
@@ -346,24 +346,26 @@ def _parse_integer_option(text: bytes | None, name: bytes, default: int) -> int:
     return number
 
 
-def _float_bounds(options: _IncrexOptions) -> tuple[LongDouble, LongDouble]:
-    lower = _parse_float_option(options.lower, b"LBOUND", negated(LONG_DOUBLE_MAXIMUM))
-    upper = _parse_float_option(options.upper, b"UBOUND", LONG_DOUBLE_MAXIMUM)
-    if is_less(upper, lower):
+def _parse_float_bounds(options: _IncrexOptions) -> tuple[LongDouble, LongDouble]:
+    lower = _parse_float_option(
+        options.lower_bound, b"LBOUND", negate_long_double(LONG_DOUBLE_MAXIMUM)
+    )
+    upper = _parse_float_option(options.upper_bound, b"UBOUND", LONG_DOUBLE_MAXIMUM)
+    if is_long_double_less(upper, lower):
         raise _LBOUND_ABOVE_UBOUND
     return lower, upper
 
 
-def _float_increment(options: _IncrexOptions) -> LongDouble:
-    increment = _parse_float_option(options.amount, b"Increment", LONG_DOUBLE_ZERO)
+def _parse_float_increment(options: _IncrexOptions) -> LongDouble:
+    increment = _parse_float_option(options.increment, b"Increment", LONG_DOUBLE_ZERO)
     if increment.is_infinite:
         raise CommandError(b"ERR BYFLOAT increment cannot be Infinity")
     return increment
 
 
 def _add_floats(value: bytes | None, options: _IncrexOptions) -> _IncrementResult:
-    lower, upper = _float_bounds(options)
-    increment = _float_increment(options)
+    lower, upper = _parse_float_bounds(options)
+    increment = _parse_float_increment(options)
     number = LONG_DOUBLE_ZERO if value is None else parse_long_double(value)
     if number is None:
         raise NOT_A_FLOAT
@@ -374,11 +376,11 @@ def _add_floats(value: bytes | None, options: _IncrexOptions) -> _IncrementResul
         # The sum can only overflow if both operands have the same sign, so use that sign.
         total = LongDouble(increment.mantissa, 0, is_infinite=True)
     before = format_long_double(number)
-    if is_less(total, lower) or is_less(upper, total):
+    if is_long_double_less(total, lower) or is_long_double_less(upper, total):
         if not options.saturates:
             return _IncrementResult(before)
-        total = lower if is_less(total, lower) else upper
-    difference = add_long_doubles(total, negated(number))
+        total = lower if is_long_double_less(total, lower) else upper
+    difference = add_long_doubles(total, negate_long_double(number))
     if difference is None:
         raise CommandError(b"ERR applied increment would be Infinity")
     return _IncrementResult(before, format_long_double(total), format_long_double(difference))

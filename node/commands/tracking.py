@@ -3,7 +3,7 @@
 from attrs import define, field
 
 from ..core.call.call import parse_int_or_raise
-from ..dispatch.checks import ClusterAware
+from ..dispatch.checks import ClusterAwareClient
 from ..dispatch.clients import Clients
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
@@ -23,7 +23,7 @@ class _TrackingOptions:
     is_broadcast: bool = False
     is_opt_in: bool = False
     is_opt_out: bool = False
-    skips_own: bool = False
+    is_noloop: bool = False
     prefixes: list[bytes] = field(factory=list)
 
 
@@ -49,7 +49,7 @@ def _parse_tracking_options(
         elif name == "OPTOUT":
             options.is_opt_out = True
         else:
-            options.skips_own = True
+            options.is_noloop = True
     return options
 
 
@@ -73,10 +73,12 @@ def _validate_tracking_options(tracker: TrackingState | None, options: _Tracking
             b"ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, "
             b"and then re-enabling it with a different mode."
         )
-    _check_prefixes(sorted(tracker.prefixes) if tracker is not None else [], options.prefixes)
+    _reject_overlapping_prefixes(
+        sorted(tracker.prefixes) if tracker is not None else [], options.prefixes
+    )
 
 
-def _check_prefixes(old: list[bytes], new: list[bytes]) -> None:
+def _reject_overlapping_prefixes(old: list[bytes], new: list[bytes]) -> None:
     """Reject overlapping prefixes, which would cause a key to be reported twice."""
     for position, prefix in enumerate(new):
         for other in old:
@@ -107,21 +109,21 @@ def client_tracking(
     options = _parse_tracking_options(session, args[3:], clients)
     switch = args[2].upper()
     if switch == b"ON":
-        _validate_tracking_options(session.feature(TrackingState), options)
+        _validate_tracking_options(session.feature_state(TrackingState), options)
         tracking.enable(
             session,
             redirect_id=options.redirect_id,
             is_broadcast=options.is_broadcast,
             is_opt_in=options.is_opt_in,
             is_opt_out=options.is_opt_out,
-            is_noloop=options.skips_own,
+            is_noloop=options.is_noloop,
             prefixes=options.prefixes,
         )
         # Only a key's owner sends invalidations for it, so the client must read from that node
         # directly.
-        session.start(ClusterAware())
+        session.start_feature(ClusterAwareClient())
     elif switch == b"OFF":
-        session.stop(TrackingState)
+        session.stop_feature(TrackingState)
     else:
         raise SYNTAX_ERROR
     return OK
@@ -131,7 +133,7 @@ def client_tracking(
 @since("6.0.0")
 def client_caching(session: Session, args: list[bytes]) -> bytes:
     """Sets whether the keys of the next command are tracked (OPTIN and OPTOUT modes)."""
-    tracker = session.feature(TrackingState)
+    tracker = session.feature_state(TrackingState)
     if tracker is None:
         raise CommandError(
             b"ERR CLIENT CACHING can be called only when the client is in tracking mode with "
@@ -150,8 +152,8 @@ def client_caching(session: Session, args: list[bytes]) -> bytes:
             )
     else:
         raise SYNTAX_ERROR
-    tracker.has_client_caching = True
-    session.reclassify()
+    tracker.is_client_caching_pending = True
+    session.reevaluate_gating()
     return OK
 
 
@@ -159,7 +161,7 @@ def client_caching(session: Session, args: list[bytes]) -> bytes:
 @since("6.0.0")
 def getredir(session: Session, args: list[bytes]) -> bytes:
     """Returns the ID of the client that gets the invalidation messages."""
-    tracker = session.feature(TrackingState)
+    tracker = session.feature_state(TrackingState)
     return integer(-1 if tracker is None else tracker.redirect_id)
 
 
@@ -167,7 +169,7 @@ def getredir(session: Session, args: list[bytes]) -> bytes:
 @since("6.2.0")
 def trackinginfo(session: Session, args: list[bytes]) -> bytes:
     """Returns the tracking options of this connection."""
-    tracker = session.feature(TrackingState)
+    tracker = session.feature_state(TrackingState)
     return session.encoder.encode(
         {
             "flags": SetReply([b"off"] if tracker is None else _tracking_flags(tracker)),
@@ -183,11 +185,11 @@ def _tracking_flags(tracker: TrackingState) -> list[bytes]:
         flags.append(b"bcast")
     if tracker.is_opt_in:
         flags.append(b"optin")
-        if tracker.has_client_caching:
+        if tracker.is_client_caching_pending:
             flags.append(b"caching-yes")
     if tracker.is_opt_out:
         flags.append(b"optout")
-        if tracker.has_client_caching:
+        if tracker.is_client_caching_pending:
             flags.append(b"caching-no")
     if tracker.is_noloop:
         flags.append(b"noloop")

@@ -4,10 +4,10 @@ Between MULTI and EXEC, requests are queued in `session.queue`. If a request can
 the whole transaction is rejected. Errors during execution are ordinary replies.
 """
 
-from ...slots.keyspec import key_range
+from ...slots.keyspec import key_range_spec
 from ..core import ExecCommand, Loop, in_core
 from ..core.call.call import Call
-from ..dispatch.parts import PerNodeFunction
+from ..dispatch.parts import FunctionBuiltFromParts
 from ..dispatch.registry import Trait, command_group, since
 from ..dispatch.session import Session
 from ..dispatch.transaction import ClientWatchState, discard_transaction
@@ -59,23 +59,23 @@ def discard(session: Session, args: list[bytes]) -> bytes:
         Trait.NOT_QUEUED_IN_MULTI,
         Trait.ENDS_TRANSACTION,
         Trait.RUNS_TRANSACTION,
-        Trait.READS_THROUGH,
-        Trait.RUNS_COMMANDS,
+        Trait.LOADS_MISSING_FROM_SOURCE,
+        Trait.RUNS_NESTED_COMMANDS,
     ),
 )
 @since("1.2.0", "Depends on the queued commands")
-@PerNodeFunction
+@FunctionBuiltFromParts
 def exec_(loop: Loop) -> ExecCommand:
     """Runs the queued commands atomically, unless a watched key has changed."""
     execution = ExecCommand()
-    execution.loop, execution.close = loop, _end_transaction_for_exec
+    execution.loop, execution.end_transaction = loop, _end_transaction_for_exec
     return execution
 
 
 def _end_transaction_for_exec(session: Session) -> bool:
     if session.queue is None:
         raise CommandError(b"ERR EXEC without MULTI")
-    is_broken, watched = session.queue_broken, session.feature(ClientWatchState)
+    is_broken, watched = session.queue_broken, session.feature_state(ClientWatchState)
     was_touched = watched is not None and watched.is_dirty_or_expired
     discard_transaction(session)
     if is_broken:
@@ -86,8 +86,8 @@ def _end_transaction_for_exec(session: Session) -> bool:
 @command(
     "WATCH key...",
     _TRANSACTION_CONTROL_FLAGS,
-    (key_range(1, "RO"),),
-    traits=(Trait.NOT_QUEUED_IN_MULTI, Trait.READS_THROUGH),
+    (key_range_spec(1, "RO"),),
+    traits=(Trait.NOT_QUEUED_IN_MULTI, Trait.LOADS_MISSING_FROM_SOURCE),
 )
 @since("2.2.0", "O(1) per key")
 def watch(session: Session, args: list[bytes], watched_keys: WatchedKeys) -> bytes:
@@ -102,5 +102,5 @@ def watch(session: Session, args: list[bytes], watched_keys: WatchedKeys) -> byt
 @since("2.2.0")
 def unwatch(session: Session, args: list[bytes]) -> bytes:
     """Unwatches all keys."""
-    session.stop(ClientWatchState)
+    session.stop_feature(ClientWatchState)
     return OK

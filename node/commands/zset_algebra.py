@@ -5,7 +5,7 @@ Unions, intersections and differences also accept plain sets, whose members are 
 
 from typing import Final
 
-from ...slots.keyspec import KeySpec, keynum, one_key
+from ...slots.keyspec import KeySpec, keynum_spec, single_key_spec
 from ..core import ZSetValue, in_core
 from ..core.call.call import Call, is_double
 from ..core.types.zset_algebra import (
@@ -22,10 +22,10 @@ from ..errors import LIMIT_NEGATIVE, SYNTAX_ERROR, CommandError
 
 command = command_group("sorted-set")
 
-_READ_KEY_SPECS: Final = (keynum(1, "RO", "ACCESS"),)
+_READ_KEY_SPECS: Final = (keynum_spec(1, "RO", "ACCESS"),)
 _STORE_KEY_SPECS: Final[tuple[KeySpec, ...]] = (
-    one_key(1, "OW", "UPDATE"),
-    keynum(2, "RO", "ACCESS"),
+    single_key_spec(1, "OW", "UPDATE"),
+    keynum_spec(2, "RO", "ACCESS"),
 )
 _WEIGHTS_AGGREGATE_SYNTAX: Final = (
     "[WEIGHTS weight:integer...] [AGGREGATE aggregate:oneof(SUM|MIN|MAX|COUNT)]"
@@ -36,7 +36,7 @@ _BAD_WEIGHT: Final = CommandError(b"ERR weight value is not a float")
 
 def _parse_input_sets(call: Call, index: int, name: bytes) -> ZSetOperation:
     """Parse `numkeys key...` at `index` and return the sets."""
-    count = call.integer(index)
+    count = call.int_arg(index)
     if count < 1:
         raise CommandError(b"ERR at least 1 input key is needed for '%b' command" % name)
     if count > call.count - index - 1:
@@ -64,12 +64,12 @@ def _parse_options(call: Call, sets: ZSetOperation, index: int, allows_withscore
         if allows_withscores and call.is_option(index, b"WITHSCORES"):
             with_scores = True
             index += 1
-        elif call.is_option(index, b"WEIGHTS") and remaining >= sets.count:
-            for number in range(sets.count):
+        elif call.is_option(index, b"WEIGHTS") and remaining >= sets.input_count:
+            for number in range(sets.input_count):
                 if not is_double(call.arg(index + 1 + number)):
                     raise _BAD_WEIGHT
-                sets.set_weight(number, call.number(index + 1 + number))
-            index += 1 + sets.count
+                sets.set_weight(number, call.float_arg(index + 1 + number))
+            index += 1 + sets.input_count
         elif call.is_option(index, b"AGGREGATE") and remaining:
             sets.aggregate = _parse_aggregate(call, index + 1)
             index += 2
@@ -87,7 +87,7 @@ def _store_result(call: Call, result: ZSetValue, event: bytes) -> None:
     """Store a result, replacing any existing value. If the result is empty, delete the key."""
     call.reply_integer(result.size)
     if result.size:
-        call.replace(1, result, "z", event)
+        call.store_collection(1, result, "z", event)
     else:
         call.delete(1, b"del")
 
@@ -103,7 +103,7 @@ def _store_result(call: Call, result: ZSetValue, event: bytes) -> None:
 def zunion(call: Call) -> None:
     """Returns the union of sorted sets."""
     sets = _parse_input_sets(call, 1, b"zunion")
-    with_scores = _parse_options(call, sets, 2 + sets.count, True)
+    with_scores = _parse_options(call, sets, 2 + sets.input_count, True)
     _reply_result(call, sets.union(False), with_scores)
 
 
@@ -118,7 +118,7 @@ def zunion(call: Call) -> None:
 def zinter(call: Call) -> None:
     """Returns the intersection of sorted sets."""
     sets = _parse_input_sets(call, 1, b"zinter")
-    with_scores = _parse_options(call, sets, 2 + sets.count, True)
+    with_scores = _parse_options(call, sets, 2 + sets.input_count, True)
     _reply_result(call, sets.intersection(False), with_scores)
 
 
@@ -128,10 +128,10 @@ def zinter(call: Call) -> None:
 def zdiff(call: Call) -> None:
     """Returns the difference between the first sorted set and all others."""
     sets = _parse_input_sets(call, 1, b"zdiff")
-    for index in range(2 + sets.count, call.count):
+    for index in range(2 + sets.input_count, call.count):
         if not call.is_option(index, b"WITHSCORES"):
             raise SYNTAX_ERROR
-    _reply_result(call, sets.difference(False), call.count > 2 + sets.count)
+    _reply_result(call, sets.difference(False), call.count > 2 + sets.input_count)
 
 
 @command(
@@ -145,7 +145,7 @@ def zdiff(call: Call) -> None:
 def zunionstore(call: Call) -> None:
     """Stores the union of sorted sets."""
     sets = _parse_input_sets(call, 2, b"zunionstore")
-    _parse_options(call, sets, 3 + sets.count, False)
+    _parse_options(call, sets, 3 + sets.input_count, False)
     _store_result(call, sets.union(True), b"zunionstore")
 
 
@@ -160,7 +160,7 @@ def zunionstore(call: Call) -> None:
 def zinterstore(call: Call) -> None:
     """Stores the intersection of sorted sets."""
     sets = _parse_input_sets(call, 2, b"zinterstore")
-    _parse_options(call, sets, 3 + sets.count, False)
+    _parse_options(call, sets, 3 + sets.input_count, False)
     _store_result(call, sets.intersection(True), b"zinterstore")
 
 
@@ -170,7 +170,7 @@ def zinterstore(call: Call) -> None:
 def zdiffstore(call: Call) -> None:
     """Stores the difference between the first sorted set and all others."""
     sets = _parse_input_sets(call, 2, b"zdiffstore")
-    if call.count > 3 + sets.count:
+    if call.count > 3 + sets.input_count:
         raise SYNTAX_ERROR
     _store_result(call, sets.difference(True), b"zdiffstore")
 
@@ -182,10 +182,10 @@ def zintercard(call: Call) -> None:
     """Returns the number of members in the intersection of sorted sets."""
     sets = _parse_input_sets(call, 1, b"zintercard")
     limit = 0
-    for index in range(2 + sets.count, call.count, 2):
+    for index in range(2 + sets.input_count, call.count, 2):
         if not call.is_option(index, b"LIMIT") or index + 1 == call.count:
             raise SYNTAX_ERROR
-        limit = call.non_negative_integer(index + 1)
+        limit = call.non_negative_int_arg(index + 1)
         if limit < 0:
             raise LIMIT_NEGATIVE
     call.reply_integer(sets.intersection_size(limit))

@@ -6,9 +6,9 @@ commands that all versions support: ZPOPMIN, ZPOPMAX, or a ZREM followed by a ZA
 
 from typing import Final
 
-from ...slots.keyspec import key_range, keynum, one_key
+from ...slots.keyspec import key_range_spec, keynum_spec, single_key_spec
 from ..core import ZSetValue, in_core
-from ..core.call.call import Call, size_of, substring
+from ..core.call.call import Call, slice_length, substring
 from ..core.types.zsets import new_zset, parse_score_bound, reply_members, starts_with, zset_at
 from ..dispatch.registry import READ_DELETE_KEY, command_group, since
 from ..dispatch.session import Session
@@ -19,12 +19,15 @@ from .blocking_pops import run_or_block
 
 command = command_group("sorted-set")
 
-_BLOCKING_POP_KEY_SPECS: Final = (key_range(1, "RW", "ACCESS", "DELETE", last=-2),)
-_MOVE_KEY_SPECS: Final = (one_key(1, "RW", "ACCESS", "DELETE"), one_key(2, "RW", "UPDATE"))
+_BLOCKING_POP_KEY_SPECS: Final = (key_range_spec(1, "RW", "ACCESS", "DELETE", last=-2),)
+_MOVE_KEY_SPECS: Final = (
+    single_key_spec(1, "RW", "ACCESS", "DELETE"),
+    single_key_spec(2, "RW", "UPDATE"),
+)
 _MIN_MAX_SYNTAX: Final = "where:oneof(MIN|MAX)"
 #: Longer and fractional timeouts are handled in Python.
 _FAST_PATH_TIMEOUT_MAX_S: Final = 1_000_000_000
-_EXCLUSIVE_PREFIX: Final = 40
+_EXCLUSIVE_BOUND_PREFIX: Final = 40
 
 
 def _parse_is_max(call: Call, index: int) -> bool:
@@ -42,7 +45,7 @@ def _parse_count_option(call: Call, index: int) -> int:
         return 1
     if call.count == index + 1 or not call.is_option(index, b"COUNT"):
         raise SYNTAX_ERROR
-    count = call.non_negative_integer(index + 1)
+    count = call.non_negative_int_arg(index + 1)
     if count < 1:
         raise COUNT_NOT_POSITIVE
     if call.count > index + 2:
@@ -57,8 +60,8 @@ def _pop_members(call: Call, zset: ZSetValue, count: int, is_max: bool, in_pairs
     """Remove members from one end of a sorted set, and reply with them."""
     start = zset.size - count if is_max else 0
     reply_members(call, zset, start, start + count, is_max, True, in_pairs)
-    zset.remove(start, start + count)
-    call.changed(zset, b"zpopmax" if is_max else b"zpopmin", count)
+    zset.remove_rank_range(start, start + count)
+    call.record_change(zset, b"zpopmax" if is_max else b"zpopmin", count)
 
 
 def _pop(call: Call, is_max: bool) -> None:
@@ -66,7 +69,7 @@ def _pop(call: Call, is_max: bool) -> None:
     if call.count > 2:
         if call.count > 3:
             raise SYNTAX_ERROR
-        count = call.non_negative_integer(2)
+        count = call.non_negative_int_arg(2)
         if count < 0:
             raise MUST_BE_POSITIVE
     zset = zset_at(call, 1)
@@ -117,16 +120,16 @@ def _pop_from_first_nonempty(
                 call.reply_array(3)
                 call.reply_bulk(call.arg(index))
                 call.reply_bulk(zset.member_at(rank))
-                call.reply_number(zset.score_at(rank))
-                zset.remove(rank, rank + 1)
-                call.changed(zset, b"zpopmax" if is_max else b"zpopmin", 1)
+                call.reply_double(zset.score_at(rank))
+                zset.remove_rank_range(rank, rank + 1)
+                call.record_change(zset, b"zpopmax" if is_max else b"zpopmin", 1)
             return True
     return False
 
 
 def _run_zmpop(call: Call, position: int) -> bool:
     """Parse `numkeys key... where [COUNT count]` and pop from the first non-empty set."""
-    key_count = call.non_negative_integer(position)
+    key_count = call.non_negative_int_arg(position)
     if key_count < 1:
         raise NUMKEYS_NOT_POSITIVE
     if key_count >= call.count - position - 1:
@@ -142,7 +145,7 @@ def _run_zmpop(call: Call, position: int) -> bool:
 @command(
     f"ZMPOP numkeys key... {_MIN_MAX_SYNTAX} [COUNT count]",
     "write",
-    (keynum(1, "RW", "ACCESS", "DELETE"),),
+    (keynum_spec(1, "RW", "ACCESS", "DELETE"),),
     arity=-4,
 )
 @since("7.0.0", "O(K)+O(M*log(N)), K keys, M members taken")
@@ -171,19 +174,19 @@ def _move_members(call: Call, source: ZSetValue, target: ZSetValue, moved: ZSetV
     call.propagate_as(b"ZADD", 2 * count + 1)
     call.propagate_arg(call.arg(2))
     call.reply_array(count)
-    target.expect(count)
+    target.prepare_encoding(count)
     for rank in range(count):
         member = moved.member_at(rank)
         source.find(member)
-        call.propagate_number(source.score)
+        call.propagate_number(source.found_score)
         call.propagate_arg(member)
         call.reply_array(2)
         call.reply_bulk(member)
-        call.reply_number(source.score)
-        target.put(member, source.score)
+        call.reply_double(source.found_score)
+        target.put(member, source.found_score)
         source.discard(member)
-    call.changed(target, b"zadd", 0)
-    call.changed(source, b"zrem", count)
+    call.record_change(target, b"zadd", 0)
+    call.record_change(source, b"zrem", count)
     return True
 
 
@@ -220,15 +223,19 @@ def zmove(call: Call) -> None:
         low = call.arg(4)
         high = call.arg(5)
         low_score = parse_score_bound(
-            substring(low, 1, size_of(low)) if starts_with(low, _EXCLUSIVE_PREFIX) else low
+            substring(low, 1, slice_length(low))
+            if starts_with(low, _EXCLUSIVE_BOUND_PREFIX)
+            else low
         )
         high_score = parse_score_bound(
-            substring(high, 1, size_of(high)) if starts_with(high, _EXCLUSIVE_PREFIX) else high
+            substring(high, 1, slice_length(high))
+            if starts_with(high, _EXCLUSIVE_BOUND_PREFIX)
+            else high
         )
         count = _parse_count_option(call, 6)
         source = zset_at(call, 1)
-        start = source.rank_of_score(low_score, starts_with(low, _EXCLUSIVE_PREFIX))
-        stop = source.rank_of_score(high_score, not starts_with(high, _EXCLUSIVE_PREFIX))
+        start = source.rank_of_score(low_score, starts_with(low, _EXCLUSIVE_BOUND_PREFIX))
+        stop = source.rank_of_score(high_score, not starts_with(high, _EXCLUSIVE_BOUND_PREFIX))
         if call.count == 6:
             count = source.size
         is_moved = _move_range(call, source, start, max(start, stop), count, False)
@@ -257,7 +264,7 @@ def zmovemember(call: Call) -> None:
     if (
         call.count <= first
         or not call.is_option(first - 2, b"MEMBERS")
-        or call.non_negative_integer(first - 1) != call.count - first
+        or call.non_negative_int_arg(first - 1) != call.count - first
     ):
         raise SYNTAX_ERROR
     source = zset_at(call, 1)
@@ -281,7 +288,7 @@ def zmovemember(call: Call) -> None:
 
 
 def _is_fast_path_timeout(call: Call, index: int) -> bool:
-    return 0 <= call.integer(index) <= _FAST_PATH_TIMEOUT_MAX_S
+    return 0 <= call.int_arg(index) <= _FAST_PATH_TIMEOUT_MAX_S
 
 
 @in_core
@@ -328,7 +335,7 @@ def _bzmpop_fast_path(call: Call) -> None:
 @command(
     f"BZMPOP timeout numkeys key... {_MIN_MAX_SYNTAX} [COUNT count]",
     "write blocking",
-    (keynum(2, "RW", "ACCESS", "DELETE"),),
+    (keynum_spec(2, "RW", "ACCESS", "DELETE"),),
     arity=-5,
     at_once=_bzmpop_fast_path,
 )

@@ -7,11 +7,11 @@ ranks, which all operations use.
 
 from typing import Final
 
-from ...slots.keyspec import one_key
+from ...slots.keyspec import single_key_spec
 from ..core import ZSetValue, in_core
-from ..core.call.call import Call, Slice, size_of, substring
+from ..core.call.call import Call, Slice, slice_length, substring
 from ..core.types.zsets import (
-    is_below,
+    is_lex_below,
     new_zset,
     parse_score_bound,
     reply_members,
@@ -33,8 +33,9 @@ _WITHSCORES_WITH_BYLEX: Final = CommandError(
 )
 _BAD_LEX_BOUND: Final = CommandError(b"ERR min or max not valid string range item")
 
-#: The kinds of range. `_KIND_FROM_OPTIONS` means that the options of ZRANGE determine the kind.
-_KIND_FROM_OPTIONS: Final = 0
+#: The kinds of range. `_RANGE_KIND_FROM_OPTIONS` means that the options of ZRANGE determine the
+#: kind.
+_RANGE_KIND_FROM_OPTIONS: Final = 0
 _BY_RANK: Final = 1
 _BY_SCORE: Final = 2
 _BY_LEX: Final = 3
@@ -42,15 +43,15 @@ _BY_LEX: Final = 3
 #: ASCII codes of the prefixes of bounds: "(", "[", "+" and "-".
 _EXCLUSIVE_PREFIX: Final = 40
 _INCLUSIVE_PREFIX: Final = 91
-_PLUS: Final = 43
-_MINUS: Final = 45
+_LEX_MAX_BOUND_BYTE: Final = 43
+_LEX_MIN_BOUND_BYTE: Final = 45
 
 # --- bounds --------------------------------------------------------------------------------------
 
 
 def _strip_bound_prefix(text: Slice) -> Slice:
     """Return a bound without its prefix byte."""
-    return substring(text, 1, size_of(text))
+    return substring(text, 1, slice_length(text))
 
 
 def _parse_score_bound(call: Call, index: int) -> float:
@@ -64,12 +65,14 @@ def _parse_score_bound(call: Call, index: int) -> float:
 def _validate_lex_bound(call: Call, index: int) -> None:
     """Validate a lexicographical bound: `-`, `+`, `(string` or `[string`."""
     text = call.arg(index)
-    is_infinite = starts_with(text, _PLUS) or starts_with(text, _MINUS)
+    is_infinite = starts_with(text, _LEX_MAX_BOUND_BYTE) or starts_with(text, _LEX_MIN_BOUND_BYTE)
     # Redis compares `+` and `-` as C strings, so anything after a NUL byte is ignored.
     if (
         not starts_with(text, _EXCLUSIVE_PREFIX)
         and not starts_with(text, _INCLUSIVE_PREFIX)
-        and not (is_infinite and (size_of(text) == 1 or starts_with(_strip_bound_prefix(text), 0)))
+        and not (
+            is_infinite and (slice_length(text) == 1 or starts_with(_strip_bound_prefix(text), 0))
+        )
     ):
         raise _BAD_LEX_BOUND
 
@@ -79,20 +82,22 @@ def _is_within_lex_bound(
 ) -> bool:
     """Return whether a member satisfies one bound of a lexicographical range."""
     text = call.arg(index)
-    if starts_with(text, _PLUS) or starts_with(text, _MINUS):
-        return starts_with(text, _PLUS) == is_upper
+    if starts_with(text, _LEX_MAX_BOUND_BYTE) or starts_with(text, _LEX_MIN_BOUND_BYTE):
+        return starts_with(text, _LEX_MAX_BOUND_BYTE) == is_upper
     member = zset.member_at(member_rank)
     if is_upper:
-        return is_below(member, _strip_bound_prefix(text), not starts_with(text, _EXCLUSIVE_PREFIX))
-    return not is_below(member, _strip_bound_prefix(text), starts_with(text, _EXCLUSIVE_PREFIX))
+        return is_lex_below(
+            member, _strip_bound_prefix(text), not starts_with(text, _EXCLUSIVE_PREFIX)
+        )
+    return not is_lex_below(member, _strip_bound_prefix(text), starts_with(text, _EXCLUSIVE_PREFIX))
 
 
 def _lex_bound_rank(call: Call, index: int, zset: ZSetValue, is_upper: bool) -> int:
     """Return the rank of a lexicographical bound, assuming that all scores are equal."""
     text = call.arg(index)
-    if starts_with(text, _MINUS):
+    if starts_with(text, _LEX_MIN_BOUND_BYTE):
         return 0
-    if starts_with(text, _PLUS):
+    if starts_with(text, _LEX_MAX_BOUND_BYTE):
         return zset.size
     return zset.rank_of_lex(
         _strip_bound_prefix(text), starts_with(text, _EXCLUSIVE_PREFIX) != is_upper
@@ -115,7 +120,7 @@ def _select_lex_range_linearly(
         or not _is_within_lex_bound(call, low, size - 1, zset, False)
         or not _is_within_lex_bound(call, high, 0, zset, True)
     ):
-        zset.remember(0, 0)
+        zset.select_rank_range(0, 0)
         return
     if is_reversed:
         stop = size
@@ -130,7 +135,7 @@ def _select_lex_range_linearly(
         stop = start
         while stop < size and _is_within_lex_bound(call, high, stop, zset, True):
             stop += 1
-    zset.remember(start, stop)
+    zset.select_rank_range(start, stop)
 
 
 def _select_range(call: Call, key: int, first: int, kind: int, is_reversed: bool) -> ZSetValue:
@@ -152,8 +157,8 @@ def _select_range(call: Call, key: int, first: int, kind: int, is_reversed: bool
         _validate_lex_bound(call, low)
         _validate_lex_bound(call, high)
     else:
-        start = call.integer(low)
-        stop = call.integer(high)
+        start = call.int_arg(low)
+        stop = call.int_arg(high)
     zset = zset_at(call, key)
     size = zset.size
     if kind == _BY_SCORE:
@@ -172,23 +177,23 @@ def _select_range(call: Call, key: int, first: int, kind: int, is_reversed: bool
             low = size - stop
             stop = size - start
             start = low
-    zset.remember(start, max(start, stop))
+    zset.select_rank_range(start, max(start, stop))
     return zset
 
 
 def _apply_limit(zset: ZSetValue, offset: int, limit: int, is_reversed: bool) -> None:
     """Apply LIMIT to the selected range. A negative `limit` means no limit."""
-    count = zset.stop - zset.start
+    count = zset.selected_stop - zset.selected_start
     if not 0 <= offset < count:
-        zset.remember(0, 0)
+        zset.select_rank_range(0, 0)
         return
     count -= offset
     if limit >= 0:
         count = min(count, limit)
     if is_reversed:
-        zset.remember(zset.stop - offset - count, zset.stop - offset)
+        zset.select_rank_range(zset.selected_stop - offset - count, zset.selected_stop - offset)
     else:
-        zset.remember(zset.start + offset, zset.start + offset + count)
+        zset.select_rank_range(zset.selected_start + offset, zset.selected_start + offset + count)
 
 
 # --- returning -----------------------------------------------------------------------------------
@@ -197,7 +202,7 @@ def _apply_limit(zset: ZSetValue, offset: int, limit: int, is_reversed: bool) ->
 def _run_zrange(call: Call, first: int, kind: int, is_reversed: bool) -> None:
     """Reply with the range whose bounds start at `first`, or store it for ZRANGESTORE."""
     stores = first == 3
-    allows_rev = kind == _KIND_FROM_OPTIONS
+    allows_rev = kind == _RANGE_KIND_FROM_OPTIONS
     with_scores: bool = False
     offset = 0
     limit = -1
@@ -206,19 +211,19 @@ def _run_zrange(call: Call, first: int, kind: int, is_reversed: bool) -> None:
         if not stores and call.is_option(index, b"WITHSCORES"):
             with_scores = True
         elif index + 2 < call.count and call.is_option(index, b"LIMIT"):
-            offset = call.integer(index + 1)
-            limit = call.integer(index + 2)
+            offset = call.int_arg(index + 1)
+            limit = call.int_arg(index + 2)
             index += 2
         elif allows_rev and not is_reversed and call.is_option(index, b"REV"):
             is_reversed = True
-        elif kind == _KIND_FROM_OPTIONS and call.is_option(index, b"BYLEX"):
+        elif kind == _RANGE_KIND_FROM_OPTIONS and call.is_option(index, b"BYLEX"):
             kind = _BY_LEX
-        elif kind == _KIND_FROM_OPTIONS and call.is_option(index, b"BYSCORE"):
+        elif kind == _RANGE_KIND_FROM_OPTIONS and call.is_option(index, b"BYSCORE"):
             kind = _BY_SCORE
         else:
             raise SYNTAX_ERROR
         index += 1
-    if kind == _KIND_FROM_OPTIONS:
+    if kind == _RANGE_KIND_FROM_OPTIONS:
         kind = _BY_RANK
     if limit != -1 and kind == _BY_RANK:
         raise _LIMIT_WITH_RANK_RANGE
@@ -233,8 +238,8 @@ def _run_zrange(call: Call, first: int, kind: int, is_reversed: bool) -> None:
         reply_members(
             call,
             zset,
-            zset.start,
-            zset.stop,
+            zset.selected_start,
+            zset.selected_stop,
             is_reversed,
             with_scores,
             with_scores and call.is_resp3,
@@ -242,17 +247,17 @@ def _run_zrange(call: Call, first: int, kind: int, is_reversed: bool) -> None:
 
 
 def _store_range(call: Call, zset: ZSetValue, is_reversed: bool) -> None:
-    count = zset.stop - zset.start
+    count = zset.selected_stop - zset.selected_start
     result = new_zset(zset)
-    result.expect(count)
+    result.prepare_encoding(count)
     for number in range(count):
         # Insert members one at a time like Redis, since that determines which zero scores keep
         # their sign.
-        rank = zset.stop - 1 - number if is_reversed else zset.start + number
+        rank = zset.selected_stop - 1 - number if is_reversed else zset.selected_start + number
         result.put(zset.member_at(rank), zset.score_at(rank))
     call.reply_integer(count)
     if count:
-        call.replace(1, result, "z", b"zrangestore")
+        call.store_collection(1, result, "z", b"zrangestore")
     else:
         call.delete(1, b"del")
 
@@ -267,7 +272,7 @@ def _store_range(call: Call, zset: ZSetValue, is_reversed: bool) -> None:
 @in_core
 def zrange(call: Call) -> None:
     """Returns the members in a range of ranks, scores or members."""
-    _run_zrange(call, 2, _KIND_FROM_OPTIONS, False)
+    _run_zrange(call, 2, _RANGE_KIND_FROM_OPTIONS, False)
 
 
 @command("ZREVRANGE key start stop [WITHSCORES]", "readonly", READ_KEY)
@@ -322,13 +327,13 @@ def zrevrangebylex(call: Call) -> None:
     "ZRANGESTORE dst:key src:key min:string max:string [sortby:oneof(BYSCORE|BYLEX)] [REV] "
     "[LIMIT offset count]",
     "write denyoom",
-    (one_key(1, "OW", "UPDATE"), one_key(2, "RO", "ACCESS")),
+    (single_key_spec(1, "OW", "UPDATE"), single_key_spec(2, "RO", "ACCESS")),
 )
 @since("6.2.0", _RANGE_COMPLEXITY)
 @in_core
 def zrangestore(call: Call) -> None:
     """Stores a range of members in another sorted set."""
-    _run_zrange(call, 3, _KIND_FROM_OPTIONS, False)
+    _run_zrange(call, 3, _RANGE_KIND_FROM_OPTIONS, False)
 
 
 # --- counting and removing -----------------------------------------------------------------------
@@ -340,7 +345,7 @@ def zrangestore(call: Call) -> None:
 def zcount(call: Call) -> None:
     """Counts the members in a range of scores."""
     zset = _select_range(call, 1, 2, _BY_SCORE, False)
-    call.reply_integer(zset.stop - zset.start)
+    call.reply_integer(zset.selected_stop - zset.selected_start)
 
 
 @command("ZLEXCOUNT key min:string max:string", "readonly fast", READ_KEY)
@@ -349,20 +354,22 @@ def zcount(call: Call) -> None:
 def zlexcount(call: Call) -> None:
     """Counts the members in a lexicographical range."""
     zset = _select_range(call, 1, 2, _BY_LEX, False)
-    call.reply_integer(zset.stop - zset.start)
+    call.reply_integer(zset.selected_stop - zset.selected_start)
 
 
 def _remove_range(call: Call, kind: int) -> None:
     zset = _select_range(call, 1, 2, kind, False)
-    count = zset.stop - zset.start
+    count = zset.selected_stop - zset.selected_start
     call.reply_integer(count)
     if not count:
         return
-    zset.remove(zset.start, zset.stop)
+    zset.remove_rank_range(zset.selected_start, zset.selected_stop)
     if kind == _BY_SCORE:
-        call.changed(zset, b"zremrangebyscore", count)
+        call.record_change(zset, b"zremrangebyscore", count)
     else:
-        call.changed(zset, b"zremrangebyrank" if kind == _BY_RANK else b"zremrangebylex", count)
+        call.record_change(
+            zset, b"zremrangebyrank" if kind == _BY_RANK else b"zremrangebylex", count
+        )
 
 
 @command("ZREMRANGEBYRANK key start stop", "write", DELETE_KEY)

@@ -9,7 +9,7 @@ from ..core.types.zsets import new_zset, zset_at
 from ..dispatch.registry import (
     DELETE_KEY,
     READ_KEY,
-    READ_METADATA_KEY,
+    READ_KEY_WITHOUT_VALUE,
     READ_UPDATE_KEY,
     UPDATE_KEY,
     command_group,
@@ -28,11 +28,11 @@ _GT_LT_NX_CONFLICT: Final = CommandError(
 _INCR_NEEDS_SINGLE_PAIR: Final = CommandError(
     b"ERR INCR option supports a single increment-element pair"
 )
-_NOT_A_NUMBER: Final = CommandError(b"ERR resulting score is not a number (NaN)")
+_SCORE_IS_NAN_ERROR: Final = CommandError(b"ERR resulting score is not a number (NaN)")
 _ZRANK_ARITY_ERROR: Final = wrong_arity("zrank")
 _ZREVRANK_ARITY_ERROR: Final = wrong_arity("zrevrank")
 #: Upper limit on picks with repetition, to avoid blocking other clients for too long.
-_REPEATED_PICKS_MAX: Final = 1 << 22
+_ZRANDMEMBER_REPEATED_MAX: Final = 1 << 22
 #: The largest count that can be doubled without overflowing a 64-bit integer.
 _ZRANDMEMBER_PAIRS_MAX: Final = (1 << 62) - 1
 
@@ -109,22 +109,22 @@ def _run_zadd(call: Call, increments: bool) -> None:
 
 def _zadd_without_options(call: Call) -> None:
     """Run ZADD without options."""
-    score = call.number(2)
+    score = call.float_arg(2)
     for index in range(4, call.count, 2):
-        call.number(index)
+        call.float_arg(index)
     zset = zset_at(call, 1)
-    zset.expect((call.count - 2) // 2)
+    zset.prepare_encoding((call.count - 2) // 2)
     added = 0
     changed = 0
     for index in range(2, call.count, 2):
         if index > 2:
-            score = call.number(index)
+            score = call.float_arg(index)
         outcome = zset.put(call.arg(index + 1), score)
         added += outcome == 2
         changed += outcome > 0
     call.reply_integer(added)
     if changed:
-        call.changed(zset, b"zadd", changed)
+        call.record_change(zset, b"zadd", changed)
 
 
 def _zadd_with_options(
@@ -140,24 +140,25 @@ def _zadd_with_options(
     """Run ZINCRBY, or ZADD with options."""
     score = 0.0
     for index in range(first, call.count, 2):
-        score = call.number(index)
+        score = call.float_arg(index)
     zset = zset_at(call, 1)
-    if not (call.is_missing and only_existing):
-        zset.expect((call.count - first) // 2)
+    if not (call.is_key_missing and only_existing):
+        zset.prepare_encoding((call.count - first) // 2)
     added = 0
     changed = 0
     is_refused: bool = False
     for index in range(first, call.count, 2):
         if call.count > first + 2:
-            score = call.number(index)
+            score = call.float_arg(index)
         exists = zset.find(call.arg(index + 1))
         is_refused = only_new if exists else only_existing
         if exists and increments and not is_refused:
-            score += zset.score
+            score += zset.found_score
             if score != score:
-                raise _NOT_A_NUMBER
+                raise _SCORE_IS_NAN_ERROR
         if exists and (
-            (only_less and score >= zset.score) or (only_greater and score <= zset.score)
+            (only_less and score >= zset.found_score)
+            or (only_greater and score <= zset.found_score)
         ):
             is_refused = True
         if not is_refused:
@@ -169,9 +170,9 @@ def _zadd_with_options(
     elif is_refused:
         call.reply_null()
     else:
-        call.reply_number(score)
+        call.reply_double(score)
     if changed:
-        call.changed(zset, b"zincr" if increments else b"zadd", changed)
+        call.record_change(zset, b"zincr" if increments else b"zadd", changed)
 
 
 @command("ZREM key member...", "write fast", DELETE_KEY)
@@ -185,13 +186,13 @@ def zrem(call: Call) -> None:
         removed += zset.discard(call.arg(index))
     call.reply_integer(removed)
     if removed:
-        call.changed(zset, b"zrem", removed)
+        call.record_change(zset, b"zrem", removed)
 
 
 # --- reading --------------------------------------------------------------------------------------
 
 
-@command("ZCARD key", "readonly fast", READ_METADATA_KEY)
+@command("ZCARD key", "readonly fast", READ_KEY_WITHOUT_VALUE)
 @since("1.2.0")
 @in_core
 def zcard(call: Call) -> None:
@@ -201,7 +202,7 @@ def zcard(call: Call) -> None:
 
 def _reply_score(call: Call, zset: ZSetValue, index: int) -> None:
     if zset.find(call.arg(index)):
-        call.reply_number(zset.score)
+        call.reply_double(zset.found_score)
     else:
         call.reply_null()
 
@@ -285,7 +286,7 @@ def zrandmember(call: Call) -> None:
     if not zset.size or not count:
         call.reply_array(0)
     elif count < 0:
-        if count < -_REPEATED_PICKS_MAX:
+        if count < -_ZRANDMEMBER_REPEATED_MAX:
             raise OUT_OF_RANGE
         _reply_random_members_header(call, -count, with_scores)
         for _ in range(-count):
@@ -306,7 +307,7 @@ def _reply_random_member(call: Call, zset: ZSetValue, rank: int, with_scores: bo
     call.reply_bulk(member)
     if with_scores:
         zset.find(member)
-        call.reply_number(zset.score)
+        call.reply_double(zset.found_score)
 
 
 def _reply_distinct_random_members(

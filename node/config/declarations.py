@@ -6,9 +6,9 @@ from typing import Final
 
 from .declarations_cluster import ClusterDirectives, ReplicationDirectives, SecurityDirectives
 from .declarations_data import ClientDirectives, EncodingDirectives, MemoryDirectives
-from .declarations_files import AppendOnlyDirectives, SnapshotDirectives
 from .declarations_ignored import IgnoredDirectives
 from .declarations_network import NetworkDirectives, ProcessDirectives, TlsDirectives
+from .declarations_persistence import AppendOnlyDirectives, SnapshotDirectives
 from .directive import AnyDirective
 
 
@@ -115,11 +115,11 @@ UNSUPPORTED_NEWER_DIRECTIVES: Final = frozenset(
 #: Newer, unsupported directives that restrict access, mapped to their no-op value. Ignoring any
 #: other value would admit more clients or nodes than the operator intended, so the node refuses to
 #: start.
-UNSUPPORTED_ACCESS_DIRECTIVES: Final = {"tls-expected-peer-name": ""}
+UNSUPPORTED_SECURITY_DIRECTIVES: Final = {"tls-expected-peer-name": ""}
 
 #: Values that only newer versions support, mapped to the closest supported value. Using one also
 #: logs a warning.
-NEWER_VALUE_FALLBACKS: Final = {
+FALLBACKS_FOR_NEWER_VALUES: Final = {
     ("cluster-slot-stats-enabled", metric): "yes" for metric in ("cpu", "net", "mem")
 }
 
@@ -134,6 +134,6 @@ FILE_ONLY_DIRECTIVES: Final[dict[str, tuple[int, int | None]]] = {
 }
 
 
-def find_file_directive(name: str) -> AnyDirective | None:
+def find_directive_for_config_file(name: str) -> AnyDirective | None:
     """Return the directive for a lowercase name in a configuration file, or None."""
     return DIRECTIVES.get(VALKEY_DIRECTIVE_ALIASES.get(name, name))

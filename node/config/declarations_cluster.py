@@ -20,11 +20,11 @@ from .kinds import (
     string,
 )
 from .special_kinds import ReplicaOfKind, SecretsKind, SeedsKind
-from .syntax import is_plain_path
+from .syntax import is_path_safe_unquoted
 
 _IMMUTABLE: Final = Trait.IMMUTABLE
 _BACKLOG_MIN_BYTES: Final = 16 * 1024
-_PATH_NOT_PLAIN_ERROR: Final = "the path must not contain spaces or quotes"
+_PATH_SPACES_OR_QUOTES_ERROR: Final = "the path must not contain spaces or quotes"
 _HOSTNAME_LENGTH_MAX: Final = 256
 _HOSTNAME_PATTERN: Final = re.compile(r"[A-Za-z0-9.-]*")
 _NODE_NAME_PATTERN: Final = re.compile(f"[{re.escape(limits.AUX_FIELD_ALPHABET.decode())}]*")
@@ -42,7 +42,7 @@ CLUSTER_JOIN_DEFAULTS: Final = {
     "repl-diskless-sync-delay": "0",
     "shutdown-on-sigterm": "failover",
 }
-_PROTECTION_CHOICES: Final = ("no", "yes", "local")
+_NO_YES_LOCAL_CHOICES: Final = ("no", "yes", "local")
 
 
 def _validate_hostname(name: str | None) -> str | None:
@@ -428,7 +428,7 @@ class SecurityDirectives(Declarations):
         "File with the passwords of the default user, one per line, to use instead of requirepass. "
         "It is reloaded when it changes. (Not available in Redis.)",
         _IMMUTABLE | Trait.NOT_IN_REDIS,
-        validate=lambda path: None if is_plain_path(path) else _PATH_NOT_PLAIN_ERROR,
+        validate=lambda path: None if is_path_safe_unquoted(path) else _PATH_SPACES_OR_QUOTES_ERROR,
     )
     aclfile = string(
         "",
@@ -443,6 +443,6 @@ class SecurityDirectives(Declarations):
     )
     acllog_max_len = integer(128, "Maximum number of entries in ACL LOG.", maximum=LONG_MAX)
     enable_protected_configs = enum(
-        "no", _PROTECTION_CHOICES, "Who can change protected directives at runtime.", _IMMUTABLE
+        "no", _NO_YES_LOCAL_CHOICES, "Who can change protected directives at runtime.", _IMMUTABLE
     )
-    enable_debug_command = enum("no", _PROTECTION_CHOICES, "Who can use DEBUG.", _IMMUTABLE)
+    enable_debug_command = enum("no", _NO_YES_LOCAL_CHOICES, "Who can use DEBUG.", _IMMUTABLE)

@@ -49,7 +49,7 @@ class MemoryDirectives(Declarations):
         "Memory limit, not counting the memory that an empty node uses; 0 means no limit. With "
         "auto, it is derived from the memory limit of the container or service, or is 75% of the "
         "machine's memory if there is no such limit.",
-        Trait.ALWAYS_REAPPLIED,
+        Trait.REAPPLIED_IF_UNCHANGED,
     )
     maxmemory_policy = enum(
         "noeviction",

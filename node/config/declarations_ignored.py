@@ -32,7 +32,7 @@ UNSUPPORTED_ACCESS_DIRECTIVE_ERROR: Final = (
 )
 
 
-def _validate_slice_size(size: int) -> str | None:
+def _validate_array_slice_size(size: int) -> str | None:
     return "array-slice-size must be a power of two" if size & (size - 1) else None
 
 
@@ -79,7 +79,9 @@ class IgnoredDirectives(Declarations):
         EnumKind(("cn", "off"), {}), "off", validate=_validate_tls_auth_clients_user
     )
     lookahead = integer(16, minimum=1)
-    array_slice_size = integer(4096, minimum=256, maximum=65536, validate=_validate_slice_size)
+    array_slice_size = integer(
+        4096, minimum=256, maximum=65536, validate=_validate_array_slice_size
+    )
     array_sparse_kmax = integer(10, maximum=256)
     array_sparse_kmin = integer(5, maximum=256)
     vset_force_single_threaded_execution = boolean(False)

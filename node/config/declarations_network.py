@@ -11,19 +11,19 @@ from .kinds import PORT_MAX, UINT_MAX, OctalKind, boolean, enum, integer, option
 from .special_kinds import BindKind, DirectoryKind
 
 _IMMUTABLE: Final = Trait.IMMUTABLE
-_TLS_FILE_TRAITS: Final = Trait.ALWAYS_REAPPLIED
+_TLS_FILE_TRAITS: Final = Trait.REAPPLIED_IF_UNCHANGED
 
-_TITLE_VARIABLES: Final = frozenset(
+_PROC_TITLE_VARIABLES: Final = frozenset(
     {"title", "listen-addr", "server-mode", "config-file", "port", "tls-port", "unixsocket"},
 )
 #: Matches one token of a title template: an escaped brace, a variable or a literal character.
 TITLE_TOKEN_PATTERN: Final = re.compile(r"\{\{|\{([^{}]*)\}|[^{]")
-_BAD_TITLE: Final = "template format is invalid or contains unknown variables"
+_BAD_PROC_TITLE_MESSAGE: Final = "template format is invalid or contains unknown variables"
 _HERTZ_MIN: Final = 1
 _HERTZ_MAX: Final = 500
 
 
-def _validate_version(text: str) -> str | None:
+def _validate_reported_version(text: str) -> str | None:
     if re.fullmatch(r"[0-9]{1,3}(\.[0-9]{1,3}){2}", text):
         return None
     return "argument must be a version with three numbers, such as 8.2.0"
@@ -33,12 +33,12 @@ def _validate_title_template(template: str) -> str | None:
     position, shows_something = 0, False
     while position < len(template):
         part = TITLE_TOKEN_PATTERN.match(template, position)
-        if part is None or (part[1] is not None and part[1] not in _TITLE_VARIABLES):
-            return _BAD_TITLE
+        if part is None or (part[1] is not None and part[1] not in _PROC_TITLE_VARIABLES):
+            return _BAD_PROC_TITLE_MESSAGE
         # Like Redis, reject templates that produce only spaces when the title is empty.
         shows_something = shows_something or (part[1] != "title" and part[0] != " ")
         position = part.end()
-    return None if shows_something else _BAD_TITLE
+    return None if shows_something else _BAD_PROC_TITLE_MESSAGE
 
 
 def _clamp_hertz(hertz: int) -> int:
@@ -134,7 +134,7 @@ class ProcessDirectives(Declarations):
         "The Redis version that INFO and HELLO report; it doesn't change any other reply. In a "
         "cluster that also has Redis nodes, set it to 8.2.0 so that redis-cli moves slots with "
         "MIGRATE. (Not available in Redis.)",
-        validate=_validate_version,
+        validate=_validate_reported_version,
     )
     daemonize = boolean(False, "Run in the background.", _IMMUTABLE)
     supervised = enum(

@@ -42,7 +42,7 @@ class Trait(Flag):
     NOT_WHILE_LOADING = auto()
     #: The value refers to something that can change, such as a file, so setting the same value
     #: again counts as a change.
-    ALWAYS_REAPPLIED = auto()
+    REAPPLIED_IF_UNCHANGED = auto()
     #: Specific to Clustrio. Tools that set every directive to its current value have no way to
     #: detect that this one is immutable.
     NOT_IN_REDIS = auto()
@@ -52,11 +52,12 @@ class Trait(Flag):
 class RewriteLine:
     """The arguments of a line that CONFIG REWRITE writes.
 
-    If `forced` is true, the line is added even if the file didn't contain the directive.
+    If `is_appended_if_missing` is true, the line is added even if the file didn't contain the
+    directive.
     """
 
     arguments: str
-    forced: bool
+    is_appended_if_missing: bool
 
 
 class ValueKind(Generic[T]):
@@ -66,10 +67,10 @@ class ValueKind(Generic[T]):
     takes_multiple_args = False
 
     #: The arguments for an absent value.
-    unset_arguments = '""'
+    unset_value_text = '""'
 
     #: The possible values, for the example file; empty if there are no restrictions.
-    hint = ""
+    allowed_values_hint = ""
 
     def parse(self, args: Sequence[str], current: T) -> T:
         """Parse a value, or raise `InvalidConfigValueError`. `current` is the previous value."""
@@ -79,17 +80,17 @@ class ValueKind(Generic[T]):
         """Parse a value in a configuration file, where a directive can occupy several lines."""
         return self.parse(args, current)
 
-    def text(self, value: T) -> str:
+    def format_for_get(self, value: T) -> str:
         """Format a value for CONFIG GET, in a form that CONFIG SET accepts."""
         raise NotImplementedError
 
-    def file_text(self, value: T) -> str:
+    def format_for_file(self, value: T) -> str:
         """Format a single-line value for CONFIG REWRITE."""
-        return self.text(value)
+        return self.format_for_get(value)
 
     def rewrite_lines(self, value: T, default: T) -> list[RewriteLine]:
         """Return the configuration file lines for a value; empty if it must be omitted."""
-        return [RewriteLine(self.file_text(value), forced=value != default)]
+        return [RewriteLine(self.format_for_file(value), is_appended_if_missing=value != default)]
 
 
 class Directive(Generic[T]):
@@ -109,18 +110,18 @@ class Directive(Generic[T]):
     ) -> None:
         #: Defaults to the attribute name, with hyphens instead of underscores.
         self.name = name
-        self.kind = kind
+        self.value_kind = kind
         self.default = default
         self.doc = doc
         self.traits = traits
         self.alias = alias
         self._validate = validate
         self._normalize = normalize
-        self.attribute = ""
+        self.attribute_name = ""
         self.section = ""
 
     def __set_name__(self, owner: type, attribute: str) -> None:
-        self.attribute = attribute
+        self.attribute_name = attribute
         self.name = self.name or attribute.replace("_", "-")
         self.section = getattr(owner, "section", "")
 
@@ -153,13 +154,13 @@ class Directive(Generic[T]):
 
     def parse(self, args: Sequence[str], current: T) -> T:
         """Parse and validate a value from CONFIG SET, or raise `InvalidConfigValueError`."""
-        return self._validate_and_normalize(self.kind.parse(args, current))
+        return self._validate_and_normalize(self.value_kind.parse(args, current))
 
     def parse_in_file(self, args: Sequence[str], current: T, is_first: bool) -> T:
         """Parse and validate a value from a file or the command line, or raise
         `InvalidConfigValueError`.
         """
-        return self._validate_and_normalize(self.kind.parse_in_file(args, current, is_first))
+        return self._validate_and_normalize(self.value_kind.parse_in_file(args, current, is_first))
 
     def _validate_and_normalize(self, value: T) -> T:
         if self._validate is not None:

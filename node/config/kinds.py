@@ -23,7 +23,7 @@ LONG_MAX: Final = 2**63 - 1
 LONG_MIN: Final = -(2**63)
 ULONG_MAX: Final = 2**64 - 1
 
-_STRICT_INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,19}")
+_STRICT_INTEGER_PATTERN: Final = re.compile(r"0|-?[1-9][0-9]{0,19}")
 _MEMORY_SIZE_PATTERN: Final = re.compile(r"([0-9]*)([a-z]*)", re.IGNORECASE | re.ASCII)
 _MEMORY_UNITS: Final = {
     "": 1,
@@ -35,13 +35,13 @@ _MEMORY_UNITS: Final = {
     "g": 1000**3,
     "gb": 1024**3,
 }
-_LENIENT_DECIMAL: Final = re.compile(r"[ \t-\r]*([+-]?[0-9]+)")
-_LENIENT_OCTAL: Final = re.compile(r"[ \t-\r]*([+-]?[0-7]+)")
+_LENIENT_DECIMAL_PATTERN: Final = re.compile(r"[ \t-\r]*([+-]?[0-9]+)")
+_LENIENT_OCTAL_PATTERN: Final = re.compile(r"[ \t-\r]*([+-]?[0-7]+)")
 
 
 def parse_strict_integer(text: str) -> int | None:
     """Parse a 64-bit integer with no plus sign, leading zeros or spaces, or return None."""
-    if _STRICT_INTEGER.fullmatch(text) is None:
+    if _STRICT_INTEGER_PATTERN.fullmatch(text) is None:
         return None
     number = int(text)
     return number if LONG_MIN <= number <= LONG_MAX else None
@@ -55,7 +55,7 @@ def parse_lenient_integer(text: str, base: int = 10) -> int | None:
     """
     if not text:
         return 0
-    found = (_LENIENT_OCTAL if base == 8 else _LENIENT_DECIMAL).fullmatch(text)
+    found = (_LENIENT_OCTAL_PATTERN if base == 8 else _LENIENT_DECIMAL_PATTERN).fullmatch(text)
     if found is None:
         return None
     return max(LONG_MIN, min(LONG_MAX, int(found[1], base)))
@@ -94,7 +94,7 @@ class BooleanKind(ValueKind[bool]):
             raise InvalidConfigValueError("argument must be 'yes' or 'no'")
         return arg == "yes"
 
-    def text(self, value: bool) -> str:
+    def format_for_get(self, value: bool) -> str:
         return "yes" if value else "no"
 
 
@@ -104,7 +104,7 @@ class IntegerKind(ValueKind[int]):
     def __init__(self, minimum: int, maximum: int) -> None:
         self.minimum = minimum
         self.maximum = maximum
-        self.hint = self._describe_range()
+        self.allowed_values_hint = self._describe_range()
 
     def parse(self, args: Sequence[str], current: int) -> int:
         """Parse an integer and check its range."""
@@ -116,19 +116,19 @@ class IntegerKind(ValueKind[int]):
     def _check_range(self, number: int) -> int:
         if not self.minimum <= number <= self.maximum:
             raise InvalidConfigValueError(
-                f"argument must be between {self.text(self.minimum)} and "
-                f"{self.text(self.maximum)} inclusive",
+                f"argument must be between {self.format_for_get(self.minimum)} and "
+                f"{self.format_for_get(self.maximum)} inclusive",
             )
         return number
 
-    def text(self, value: int) -> str:
+    def format_for_get(self, value: int) -> str:
         return str(value)
 
     def _describe_range(self) -> str:
         """Describe the allowed range, omitting trivial bounds."""
-        lowest = "" if self.minimum <= INT_MIN else self.text(self.minimum)
+        lowest = "" if self.minimum <= INT_MIN else self.format_for_get(self.minimum)
         if self.maximum < INT_MAX:
-            return f"{lowest} to {self.text(self.maximum)}"
+            return f"{lowest} to {self.format_for_get(self.maximum)}"
         return f"{lowest} or more" if lowest not in ("", "0") else ""
 
 
@@ -142,7 +142,7 @@ class MemoryKind(IntegerKind):
             raise InvalidConfigValueError("argument must be a memory value")
         return self._check_range(size)
 
-    def file_text(self, value: int) -> str:
+    def format_for_file(self, value: int) -> str:
         """Format the size using the largest unit that divides it evenly."""
         return format_memory_size(value)
 
@@ -164,7 +164,7 @@ class MemoryOrAutoKind(MemoryKind):
         """Parse a size or `auto`. For `auto`, a hook must fill in the actual value."""
         return AutoSize(current) if args[0].lower() == "auto" else super().parse(args, current)
 
-    def file_text(self, value: int) -> str:
+    def format_for_file(self, value: int) -> str:
         """Write `auto` rather than the computed size."""
         return "auto" if isinstance(value, AutoSize) else super().file_text(value)
 
@@ -182,7 +182,7 @@ class OctalKind(IntegerKind):
             raise InvalidConfigValueError("argument couldn't be parsed as an octal number")
         return self._check_range(number)
 
-    def text(self, value: int) -> str:
+    def format_for_get(self, value: int) -> str:
         """Format the value in octal, without a prefix."""
         return f"{value:o}"
 
@@ -194,7 +194,7 @@ class MemoryOrPercent:
     amount: int
     is_percent: bool = False
 
-    def to_bytes_of_total(self, total_bytes: int) -> int:
+    def resolve_to_bytes(self, total_bytes: int) -> int:
         """Return the size in bytes, resolving a percentage against `total_bytes`.
 
         A result of 0 means no limit.
@@ -205,7 +205,7 @@ class MemoryOrPercent:
 class MemoryOrPercentKind(ValueKind[MemoryOrPercent]):
     """A size in bytes or a percentage."""
 
-    hint = "size, or percentage of maxmemory such as 5%"
+    allowed_values_hint = "size, or percentage of maxmemory such as 5%"
 
     def parse(self, args: Sequence[str], current: MemoryOrPercent) -> MemoryOrPercent:
         """Parse a size or `n%`."""
@@ -220,13 +220,13 @@ class MemoryOrPercentKind(ValueKind[MemoryOrPercent]):
             raise InvalidConfigValueError("percentage argument must be less or equal to 100")
         return MemoryOrPercent(percent, is_percent=percent > 0)
 
-    def text(self, value: MemoryOrPercent) -> str:
+    def format_for_get(self, value: MemoryOrPercent) -> str:
         """Format the value as bytes or `n%`."""
         return f"{value.amount}%" if value.is_percent else str(value.amount)
 
-    def file_text(self, value: MemoryOrPercent) -> str:
+    def format_for_file(self, value: MemoryOrPercent) -> str:
         """Format the value, using the largest suitable unit for sizes."""
-        return self.text(value) if value.is_percent else format_memory_size(value.amount)
+        return self.format_for_get(value) if value.is_percent else format_memory_size(value.amount)
 
 
 class EnumKind(ValueKind[str]):
@@ -234,7 +234,7 @@ class EnumKind(ValueKind[str]):
 
     def __init__(self, choices: Sequence[str], synonyms: dict[str, str]) -> None:
         self.choices = choices
-        self.hint = ", ".join(choices)
+        self.allowed_values_hint = ", ".join(choices)
         self._synonyms = synonyms
 
     def parse(self, args: Sequence[str], current: str) -> str:
@@ -246,7 +246,7 @@ class EnumKind(ValueKind[str]):
             )
         return self._synonyms.get(arg, arg)
 
-    def text(self, value: str) -> str:
+    def format_for_get(self, value: str) -> str:
         return value
 
 
@@ -257,7 +257,7 @@ class FlagsKind(ValueKind[frozenset[str]]):
 
     def __init__(self, choices: Sequence[str]) -> None:
         self.choices = choices
-        self.hint = "any of " + ", ".join(choices)
+        self.allowed_values_hint = "any of " + ", ".join(choices)
 
     def parse(self, args: Sequence[str], current: frozenset[str]) -> frozenset[str]:
         """Parse the flags, ignoring case and order."""
@@ -268,7 +268,7 @@ class FlagsKind(ValueKind[frozenset[str]]):
             )
         return frozenset(given) - {self.choices[0]}
 
-    def text(self, value: frozenset[str]) -> str:
+    def format_for_get(self, value: frozenset[str]) -> str:
         """Format the flags in declaration order."""
         # Redis lists `now` before `force`, regardless of the order in which they were given.
         return " ".join(arg for arg in self.choices if arg in value) or self.choices[0]
@@ -280,10 +280,10 @@ class StringKind(ValueKind[str]):
     def parse(self, args: Sequence[str], current: str) -> str:
         return args[0]
 
-    def text(self, value: str) -> str:
+    def format_for_get(self, value: str) -> str:
         return value
 
-    def file_text(self, value: str) -> str:
+    def format_for_file(self, value: str) -> str:
         """Return the string in quotes."""
         return quote_arg(value)
 
@@ -294,12 +294,16 @@ class OptionalStringKind(ValueKind[str | None]):
     def parse(self, args: Sequence[str], current: str | None) -> str | None:
         return args[0] or None
 
-    def text(self, value: str | None) -> str:
+    def format_for_get(self, value: str | None) -> str:
         return value or ""
 
     def rewrite_lines(self, value: str | None, default: str | None) -> list[RewriteLine]:
         """Return one line with the quoted string, or no lines if it is unset."""
-        return [] if value is None else [RewriteLine(quote_arg(value), forced=value != default)]
+        return (
+            []
+            if value is None
+            else [RewriteLine(quote_arg(value), is_appended_if_missing=value != default)]
+        )
 
 
 # --- declaring directives ---------------------------------------------------------------------

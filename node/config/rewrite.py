@@ -38,11 +38,11 @@ class ConfigRewriter:
 
     directive_name_of: Callable[[list[str]], str | None]
     _lines: list[str] = field(factory=list)
-    _line_numbers: dict[str, deque[int]] = field(factory=dict)
-    _processed: set[str] = field(factory=set)
+    _line_numbers_by_directive: dict[str, deque[int]] = field(factory=dict)
+    _rewritten_directives: set[str] = field(factory=set)
     _has_signature: bool = False
 
-    def read(self, old_text: str) -> None:
+    def load_existing_text(self, old_text: str) -> None:
         """Load the existing file and record the line numbers of each directive."""
         if not old_text:
             return
@@ -58,30 +58,32 @@ class ConfigRewriter:
                 self._lines.append(f"# ??? {line}")
                 continue
             self._lines.append(line)
-            self._line_numbers.setdefault(name, deque()).append(number)
+            self._line_numbers_by_directive.setdefault(name, deque()).append(number)
 
-    def replace(self, name: str, lines: list[RewriteLine]) -> None:
+    def replace_directive_lines(self, name: str, lines: list[RewriteLine]) -> None:
         """Overwrite a directive's existing lines, then append any remaining forced lines."""
-        self._processed.add(name)
-        line_numbers = self._line_numbers.get(name, deque())
+        self._rewritten_directives.add(name)
+        line_numbers = self._line_numbers_by_directive.get(name, deque())
         for line in lines:
             text = _quote_line_breaks(f"{name} {line.arguments}")
             if line_numbers:
                 self._lines[line_numbers.popleft()] = text
-            elif line.forced:
+            elif line.is_appended_if_missing:
                 self._append(text)
 
     def replace_lines_starting_with(self, first_word: str, lines: Iterable[str]) -> None:
         """Replace all lines that start with `first_word`, grouped by their second word."""
         family: dict[str, list[RewriteLine]] = {
-            name: [] for name in self._line_numbers if name.startswith(f"{first_word} ")
+            name: []
+            for name in self._line_numbers_by_directive
+            if name.startswith(f"{first_word} ")
         }
         for line in lines:
             _, second_word, arguments = line.split(" ", 2)
             group = family.setdefault(f"{first_word} {second_word}", [])
-            group.append(RewriteLine(arguments, forced=True))
+            group.append(RewriteLine(arguments, is_appended_if_missing=True))
         for name, group in family.items():
-            self.replace(name, group)
+            self.replace_directive_lines(name, group)
 
     def _append(self, text: str) -> None:
         if not self._has_signature:
@@ -89,10 +91,10 @@ class ConfigRewriter:
             self._has_signature = True
         self._lines.append(text)
 
-    def result(self) -> str:
+    def rewritten_text(self) -> str:
         """Return the contents of the new file."""
-        for name in self._processed:
-            for line_number in self._line_numbers.get(name, ()):
+        for name in self._rewritten_directives:
+            for line_number in self._line_numbers_by_directive.get(name, ()):
                 self._lines[line_number] = ""
         kept = [
             line

@@ -26,10 +26,10 @@ _SEED_PATTERN: Final = re.compile(
     r"(?P<host>[A-Za-z0-9_.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\])"
     r"(?::(?P<port>[0-9]{1,5})(?:@(?P<bus_port>[0-9]{1,5}))?)?"
 )
-_EVENT_LETTERS: Final = "Ag$lshzxeKEtmdnocaSTIV"
-_CLASSES_IN_ALIAS_A: Final = "g$lshzxetda"
+_KEYSPACE_EVENT_LETTERS: Final = "Ag$lshzxeKEtmdnocaSTIV"
+_EVENT_CLASSES_IN_ALL_ALIAS: Final = "g$lshzxetda"
 #: Event classes that `A` doesn't include.
-_CLASSES_NOT_IN_ALIAS_A: Final = "noc"
+_EVENT_CLASSES_NOT_IN_ALL_ALIAS: Final = "noc"
 _SECRET_CHARS_MIN: Final = 16
 _SECRET_PATTERN: Final = re.compile(rf"[!#-&(-\[\]-~]{{{_SECRET_CHARS_MIN},}}")
 _FLOAT_PATTERN: Final = re.compile(
@@ -46,11 +46,11 @@ class SavePoint:
     changes: int
 
 
-class SaveKind(ValueKind[tuple[SavePoint, ...]]):
+class SavePointsKind(ValueKind[tuple[SavePoint, ...]]):
     """Pairs of seconds and changes."""
 
     takes_multiple_args = True
-    hint = 'pairs of seconds and changes; "" disables it'
+    allowed_values_hint = 'pairs of seconds and changes; "" disables it'
 
     def parse(self, args: Sequence[str], current: tuple[SavePoint, ...]) -> tuple[SavePoint, ...]:
         """Parse the pairs. A single empty string means no save points."""
@@ -79,7 +79,7 @@ class SaveKind(ValueKind[tuple[SavePoint, ...]]):
             return points
         return current + points
 
-    def text(self, value: tuple[SavePoint, ...]) -> str:
+    def format_for_get(self, value: tuple[SavePoint, ...]) -> str:
         return " ".join(f"{point.seconds} {point.changes}" for point in value)
 
     def rewrite_lines(
@@ -90,8 +90,11 @@ class SaveKind(ValueKind[tuple[SavePoint, ...]]):
         The lines are always written, since omitting the directive would restore the defaults.
         """
         if not value:
-            return [RewriteLine('""', forced=True)]
-        return [RewriteLine(f"{point.seconds} {point.changes}", forced=True) for point in value]
+            return [RewriteLine('""', is_appended_if_missing=True)]
+        return [
+            RewriteLine(f"{point.seconds} {point.changes}", is_appended_if_missing=True)
+            for point in value
+        ]
 
 
 @frozen
@@ -121,7 +124,9 @@ class OutputLimitsKind(ValueKind[OutputLimits]):
     """Four arguments per client class: name, hard limit, soft limit and soft seconds."""
 
     takes_multiple_args = True
-    hint = "class (normal, replica, pubsub), hard limit, soft limit, soft seconds; repeated"
+    allowed_values_hint = (
+        "class (normal, replica, pubsub), hard limit, soft limit, soft seconds; repeated"
+    )
 
     def parse(self, args: Sequence[str], current: OutputLimits) -> OutputLimits:
         """Parse the limits of the given classes, leaving the other classes unchanged."""
@@ -146,7 +151,7 @@ class OutputLimitsKind(ValueKind[OutputLimits]):
             limits = evolve(limits, **{field: OutputLimit(hard, soft, seconds)})
         return limits
 
-    def text(self, value: OutputLimits) -> str:
+    def format_for_get(self, value: OutputLimits) -> str:
         """Format all three classes, using the old name `slave` because clients expect it."""
         return " ".join(
             f"{name} {limit.hard_bytes} {limit.soft_bytes} {limit.soft_seconds}"
@@ -164,7 +169,7 @@ class OutputLimitsKind(ValueKind[OutputLimits]):
             lines.append(
                 RewriteLine(
                     f"{name} {hard} {soft} {limit.soft_seconds}",
-                    forced=limit != default.for_client_class(name),
+                    is_appended_if_missing=limit != default.for_client_class(name),
                 ),
             )
         return lines
@@ -174,7 +179,7 @@ class BindKind(ValueKind[tuple[str, ...]]):
     """Addresses to listen on."""
 
     takes_multiple_args = True
-    hint = "addresses; prefix an address with - to make it optional"
+    allowed_values_hint = "addresses; prefix an address with - to make it optional"
 
     def parse(self, args: Sequence[str], current: tuple[str, ...]) -> tuple[str, ...]:
         """Parse up to 16 addresses. A single empty string means no addresses."""
@@ -182,14 +187,14 @@ class BindKind(ValueKind[tuple[str, ...]]):
             raise InvalidConfigValueError("Too many bind addresses specified.")
         return () if list(args) == [""] else tuple(args)
 
-    def text(self, value: tuple[str, ...]) -> str:
+    def format_for_get(self, value: tuple[str, ...]) -> str:
         return " ".join(value)
 
     def rewrite_lines(self, value: tuple[str, ...], default: tuple[str, ...]) -> list[RewriteLine]:
         """Return one line, or none for the default, whose meaning may vary between machines."""
         if value == default:
             return []
-        return [RewriteLine(self.text(value) or '""', forced=True)]
+        return [RewriteLine(self.format_for_get(value) or '""', is_appended_if_missing=True)]
 
 
 @frozen
@@ -206,7 +211,7 @@ class SeedsKind(ValueKind[tuple[Seed, ...]]):
     """Names or addresses of other nodes; ports are written as in CLUSTER NODES."""
 
     takes_multiple_args = True
-    hint = "HOST, HOST:PORT or HOST:PORT@BUS-PORT; put IPv6 addresses in brackets"
+    allowed_values_hint = "HOST, HOST:PORT or HOST:PORT@BUS-PORT; put IPv6 addresses in brackets"
 
     def parse(self, args: Sequence[str], current: tuple[Seed, ...]) -> tuple[Seed, ...]:
         """Parse the seeds. A seed without a port uses the same port as this node."""
@@ -214,7 +219,7 @@ class SeedsKind(ValueKind[tuple[Seed, ...]]):
         for arg in filter(None, args):
             found = _SEED_PATTERN.fullmatch(arg)
             if found is None:
-                raise InvalidConfigValueError(f"'{arg}' is not {self.hint}")
+                raise InvalidConfigValueError(f"'{arg}' is not {self.allowed_values_hint}")
             port, bus_port = found["port"], found["bus_port"]
             number = int(bus_port) if bus_port else int(port) + 10_000 if port else 0
             if port and not 0 < number <= PORT_MAX:
@@ -224,19 +229,19 @@ class SeedsKind(ValueKind[tuple[Seed, ...]]):
             seeds.append(Seed(arg, found["host"].strip("[]"), number))
         return tuple(seeds)
 
-    def text(self, value: tuple[Seed, ...]) -> str:
+    def format_for_get(self, value: tuple[Seed, ...]) -> str:
         return " ".join(seed.text for seed in value)
 
-    def file_text(self, value: tuple[Seed, ...]) -> str:
+    def format_for_file(self, value: tuple[Seed, ...]) -> str:
         """Like `text`, but write an empty list as a pair of quotes."""
-        return self.text(value) or '""'
+        return self.format_for_get(value) or '""'
 
 
 class SecretsKind(ValueKind[tuple[str, ...]]):
     """A list of secrets. An empty secret, written as a pair of quotes, means "no secret"."""
 
     takes_multiple_args = True
-    hint = f'one or more secrets of at least {_SECRET_CHARS_MIN} characters, or ""'
+    allowed_values_hint = f'one or more secrets of at least {_SECRET_CHARS_MIN} characters, or ""'
 
     def parse(self, args: Sequence[str], current: tuple[str, ...]) -> tuple[str, ...]:
         """Parse the secrets from CONFIG SET, ignoring empty arguments.
@@ -269,7 +274,7 @@ class SecretsKind(ValueKind[tuple[str, ...]]):
             )
         return secrets if any(secrets) else ()
 
-    def text(self, value: tuple[str, ...]) -> str:
+    def format_for_get(self, value: tuple[str, ...]) -> str:
         """Return fingerprints, so that CONFIG GET doesn't reveal the secrets.
 
         A fingerprint is too short to be a secret, so a tool that copies settings from CONFIG GET to
@@ -278,7 +283,7 @@ class SecretsKind(ValueKind[tuple[str, ...]]):
         digests = [secret and sha256(secret.encode()).hexdigest()[:8] for secret in value]
         return " ".join(f"sha256:{digest}" if digest else '""' for digest in digests)
 
-    def file_text(self, value: tuple[str, ...]) -> str:
+    def format_for_file(self, value: tuple[str, ...]) -> str:
         """Like `text`, but write an empty list as a pair of quotes."""
         return " ".join(secret or '""' for secret in value) or '""'
 
@@ -286,39 +291,45 @@ class SecretsKind(ValueKind[tuple[str, ...]]):
 class KeyspaceEventsKind(ValueKind[frozenset[str]]):
     """Keyspace event classes, stored as a set of letters with `A` expanded."""
 
-    hint = f'letters from {_EVENT_LETTERS}; "" disables it'
+    allowed_values_hint = f'letters from {_KEYSPACE_EVENT_LETTERS}; "" disables it'
 
     def parse(self, args: Sequence[str], current: frozenset[str]) -> frozenset[str]:
         letters = set(args[0])
-        if not letters <= set(_EVENT_LETTERS):
-            raise InvalidConfigValueError(f"Invalid event class character. Use '{_EVENT_LETTERS}'.")
+        if not letters <= set(_KEYSPACE_EVENT_LETTERS):
+            raise InvalidConfigValueError(
+                f"Invalid event class character. Use '{_KEYSPACE_EVENT_LETTERS}'."
+            )
         if "A" in letters:
-            letters = (letters - {"A"}) | set(_CLASSES_IN_ALIAS_A)
+            letters = (letters - {"A"}) | set(_EVENT_CLASSES_IN_ALL_ALIAS)
         return frozenset(letters)
 
-    def text(self, value: frozenset[str]) -> str:
+    def format_for_get(self, value: frozenset[str]) -> str:
         """Format the letters in the same order as Redis, using `A` where possible."""
-        if value >= set(_CLASSES_IN_ALIAS_A):
+        if value >= set(_EVENT_CLASSES_IN_ALL_ALIAS):
             # As in Redis, CONFIG GET omits the rare classes when it reports `A`.
             classes = "A"
         else:
             classes = "".join(
-                each for each in _CLASSES_IN_ALIAS_A + _CLASSES_NOT_IN_ALIAS_A if each in value
+                each
+                for each in _EVENT_CLASSES_IN_ALL_ALIAS + _EVENT_CLASSES_NOT_IN_ALL_ALIAS
+                if each in value
             )
         return classes + "".join(letter for letter in "KEmSTIV" if letter in value)
 
-    def file_text(self, value: frozenset[str]) -> str:
+    def format_for_file(self, value: frozenset[str]) -> str:
         """Like `text`, but quoted and including the rare classes, which must not be lost."""
-        uses_alias_a = value >= set(_CLASSES_IN_ALIAS_A)
-        rare = "".join(each for each in _CLASSES_NOT_IN_ALIAS_A if uses_alias_a and each in value)
-        return quote_arg(self.text(value) + rare)
+        uses_alias_a = value >= set(_EVENT_CLASSES_IN_ALL_ALIAS)
+        rare = "".join(
+            each for each in _EVENT_CLASSES_NOT_IN_ALL_ALIAS if uses_alias_a and each in value
+        )
+        return quote_arg(self.format_for_get(value) + rare)
 
 
 class OomScoresKind(ValueKind[tuple[int, int, int]]):
     """Three OOM scores: for a primary, a replica and a background child process."""
 
     takes_multiple_args = True
-    hint = "three numbers from -2000 to 2000"
+    allowed_values_hint = "three numbers from -2000 to 2000"
 
     def parse(self, args: Sequence[str], current: tuple[int, int, int]) -> tuple[int, int, int]:
         if len(args) != 3:
@@ -331,7 +342,7 @@ class OomScoresKind(ValueKind[tuple[int, int, int]]):
             )
         return scores[0], scores[1], scores[2]
 
-    def text(self, value: tuple[int, int, int]) -> str:
+    def format_for_get(self, value: tuple[int, int, int]) -> str:
         return " ".join(map(str, value))
 
 
@@ -339,7 +350,7 @@ class PercentilesKind(ValueKind[tuple[float, ...]]):
     """Numbers from 0 to 100."""
 
     takes_multiple_args = True
-    hint = 'numbers from 0 to 100; "" for none'
+    allowed_values_hint = 'numbers from 0 to 100; "" for none'
 
     def parse(self, args: Sequence[str], current: tuple[float, ...]) -> tuple[float, ...]:
         """Parse the percentiles. A single empty string means no percentiles."""
@@ -361,7 +372,7 @@ class PercentilesKind(ValueKind[tuple[float, ...]]):
             percentiles.append(number)
         return tuple(percentiles)
 
-    def text(self, value: tuple[float, ...]) -> str:
+    def format_for_get(self, value: tuple[float, ...]) -> str:
         """Format the percentiles with up to six decimal places."""
         return " ".join(f"{number:.6f}".rstrip("0").rstrip(".") for number in value)
 
@@ -369,7 +380,7 @@ class PercentilesKind(ValueKind[tuple[float, ...]]):
         self, value: tuple[float, ...], default: tuple[float, ...]
     ) -> list[RewriteLine]:
         """Always return one line, as Redis does."""
-        return [RewriteLine(self.text(value) or '""', forced=True)]
+        return [RewriteLine(self.format_for_get(value) or '""', is_appended_if_missing=True)]
 
 
 @frozen
@@ -384,8 +395,8 @@ class ReplicaOfKind(ValueKind[HostAndPort | None]):
     """A host and a port, or `no one`."""
 
     takes_multiple_args = True
-    hint = "host and port, or no one"
-    unset_arguments = "no one"
+    allowed_values_hint = "host and port, or no one"
+    unset_value_text = "no one"
 
     def parse(self, args: Sequence[str], current: HostAndPort | None) -> HostAndPort | None:
         if len(args) != 2:
@@ -398,21 +409,25 @@ class ReplicaOfKind(ValueKind[HostAndPort | None]):
             raise InvalidConfigValueError("Invalid master port")
         return HostAndPort(host, port)
 
-    def text(self, value: HostAndPort | None) -> str:
+    def format_for_get(self, value: HostAndPort | None) -> str:
         return "" if value is None else f"{value.host} {value.port}"
 
     def rewrite_lines(
         self, value: HostAndPort | None, default: HostAndPort | None
     ) -> list[RewriteLine]:
         """Return one line for a replica, and none for a primary."""
-        return [] if value is None else [RewriteLine(self.text(value), forced=True)]
+        return (
+            []
+            if value is None
+            else [RewriteLine(self.format_for_get(value), is_appended_if_missing=True)]
+        )
 
 
 class DirectoryKind(StringKind):
     """The working directory; it must not depend on where the server is started."""
 
-    hint = "an existing directory"
+    allowed_values_hint = "an existing directory"
 
     def rewrite_lines(self, value: str, default: str) -> list[RewriteLine]:
         """Always return one line with the quoted path."""
-        return [RewriteLine(quote_arg(value), forced=True)]
+        return [RewriteLine(quote_arg(value), is_appended_if_missing=True)]

@@ -19,13 +19,13 @@ from ..errors import LOADING, CommandError
 from ..values.glob import glob_match
 from .declarations import (
     DIRECTIVES,
+    FALLBACKS_FOR_NEWER_VALUES,
     FILE_ONLY_DIRECTIVES,
-    NEWER_VALUE_FALLBACKS,
     OBSOLETE_DIRECTIVES,
-    UNSUPPORTED_ACCESS_DIRECTIVES,
     UNSUPPORTED_NEWER_DIRECTIVES,
+    UNSUPPORTED_SECURITY_DIRECTIVES,
     AllDirectives,
-    find_file_directive,
+    find_directive_for_config_file,
 )
 from .declarations_cluster import CLUSTER_JOIN_DEFAULTS
 from .declarations_ignored import UNSUPPORTED_ACCESS_DIRECTIVE_ERROR
@@ -41,7 +41,7 @@ _BAD_DIRECTIVE: Final = "Bad directive or wrong number of arguments"
 _WRONG_ARG_COUNT: Final = "wrong number of arguments"
 _FILE_NAME_DIRECTIVES: Final = ("dbfilename", "appendfilename", "appenddirname")
 #: Directives that can be replaced by a directive with the suffix `-file`.
-_SECRETS_WITH_FILES: Final = ("requirepass", "cluster-secret")
+_DIRECTIVES_WITH_FILE_VARIANT: Final = ("requirepass", "cluster-secret")
 #: Additions to the warning that a directive has no effect.
 _NO_EFFECT_HINTS: Final = {
     "tls-auto-reload-interval": " The TLS files are always reloaded when they change.",
@@ -54,7 +54,7 @@ _NO_EFFECT_HINTS: Final = {
 ConfigChangeHook = Callable[[], str | None]
 #: A callback that receives the arguments of a line that isn't a regular directive, such as `user`.
 #: It returns an error message or None.
-LineHandler = Callable[[Sequence[str]], str | None]
+ConfigLineHandler = Callable[[Sequence[str]], str | None]
 
 
 class ConfigFileSystem(Protocol):
@@ -81,17 +81,17 @@ class Config(AllDirectives):
     """The values of all directives; `config.port` is an `int`, `config.bind` a tuple of `str`."""
 
     def __init__(self, files: ConfigFileSystem | None = None, directory: str = ".") -> None:
-        self._files = files
-        self._hooks: dict[str, list[ConfigChangeHook]] = {}
-        self._line_handlers: dict[str, LineHandler] = {}
-        self._loaded: set[str] = set()
-        self._warned: set[str] = set()
+        self._file_system = files
+        self._change_hooks: dict[str, list[ConfigChangeHook]] = {}
+        self._line_handlers: dict[str, ConfigLineHandler] = {}
+        self._directives_seen_in_file: set[str] = set()
+        self._warned_directives: set[str] = set()
         #: Messages for the operator. The runtime logs and clears them.
         self.warnings: list[str] = []
         #: Lines such as `user` and `rename-command` that have no handler, in file order.
         self.unhandled_lines: list[tuple[str, list[str]]] = []
         for directive in AllDirectives.directives():
-            self.__dict__[directive.attribute] = directive.default
+            self.__dict__[directive.attribute_name] = directive.default
         self.__dict__["dir"] = directory
         #: The base for relative extension paths when there is no configuration file.
         self.start_directory = directory
@@ -100,9 +100,9 @@ class Config(AllDirectives):
         #: Whether the server is a sentinel, which has no data.
         self.is_sentinel = False
         #: The secrets in `cluster-secret-file`, which CONFIG GET and CONFIG REWRITE never see.
-        self.file_secrets: tuple[str, ...] = ()
-        for name in _SECRETS_WITH_FILES:
-            self.on_change(name, partial(self._conflict_with_file, name))
+        self.cluster_secrets_from_file: tuple[str, ...] = ()
+        for name in _DIRECTIVES_WITH_FILE_VARIANT:
+            self.on_change(name, partial(self._file_variant_conflict_error, name))
 
     def __setattr__(self, name: str, value: object) -> None:
         if isinstance(getattr(AllDirectives, name, None), Directive):
@@ -112,7 +112,7 @@ class Config(AllDirectives):
     # --- reading ----------------------------------------------------------------------------------
 
     @property
-    def mode(self) -> str:
+    def server_mode(self) -> str:
         """The server mode, as reported by INFO."""
         if self.is_sentinel:
             return "sentinel"
@@ -121,13 +121,13 @@ class Config(AllDirectives):
     @property
     def cluster_secrets(self) -> tuple[str, ...]:
         """The secrets in effect, from the file or the directive, each with the scope appended."""
-        secrets = self.file_secrets or self.cluster_secret
+        secrets = self.cluster_secrets_from_file or self.cluster_secret
         return tuple(secret and secret + self.cluster_secret_scope for secret in secrets)
 
     def format_value(self, name: str) -> str:
         """Return a directive's value in the format of CONFIG GET."""
         directive = DIRECTIVES[name.lower()]
-        text: str = directive.kind.text(self.__dict__[directive.attribute])
+        text: str = directive.value_kind.format_for_get(self.__dict__[directive.attribute_name])
         return text
 
     def get(self, patterns: Iterable[str]) -> list[tuple[str, str]]:
@@ -152,25 +152,25 @@ class Config(AllDirectives):
         directive = DIRECTIVES.get(name.lower())
         return directive is not None and directive.has_trait(Trait.SENSITIVE)
 
-    def output_limit(self, kind: str) -> OutputLimit:
+    def output_buffer_limit(self, kind: str) -> OutputLimit:
         """Return the output buffer limit for a client type. Primaries use the normal limit."""
         limits = self.client_output_buffer_limit
         return limits.normal if kind == "master" else limits.for_client_class(kind)
 
-    def put(self, directive: Directive[T], value: T) -> None:
+    def set_without_hooks(self, directive: Directive[T], value: T) -> None:
         """Store a value that the node itself changed, bypassing validation and hooks.
 
         For example: `config.put(Config.replicaof, HostAndPort("10.0.0.1", 7000))`
         """
-        self.__dict__[directive.attribute] = value
+        self.__dict__[directive.attribute_name] = value
 
-    def use_file_secrets(self, secrets: tuple[str, ...]) -> None:
+    def set_secrets_from_file(self, secrets: tuple[str, ...]) -> None:
         """Store the contents of `cluster-secret-file`, and call the hooks of `cluster-secret`."""
-        self.file_secrets = secrets
-        for hook in self._hooks["cluster-secret"]:
+        self.cluster_secrets_from_file = secrets
+        for hook in self._change_hooks["cluster-secret"]:
             hook()
 
-    def _conflict_with_file(self, name: str) -> str | None:
+    def _file_variant_conflict_error(self, name: str) -> str | None:
         has_both = self.format_value(name) and self.format_value(f"{name}-file")
         return f"{name} cannot be combined with {name}-file" if has_both else None
 
@@ -178,7 +178,7 @@ class Config(AllDirectives):
 
     def on_change(self, name: str, hook: ConfigChangeHook) -> None:
         """Call `hook` whenever CONFIG SET has changed the directive."""
-        self._hooks.setdefault(DIRECTIVES[name].name, []).append(hook)
+        self._change_hooks.setdefault(DIRECTIVES[name].name, []).append(hook)
 
     def set(
         self,
@@ -198,14 +198,14 @@ class Config(AllDirectives):
             # Unlike in a file, multi-argument values are split at every space, and quotes aren't
             # special.
             args = [text]
-            if directive.kind.takes_multiple_args:
+            if directive.value_kind.takes_multiple_args:
                 args = text.split(" ") if text else []
             try:
-                new_values.append(directive.parse(args, self.__dict__[directive.attribute]))
+                new_values.append(directive.parse(args, self.__dict__[directive.attribute_name]))
                 self._check_file_name(directive, text)
             except InvalidConfigValueError as error:
                 raise _config_set_error(name.lower(), error.reason) from None
-        self._apply(assignments, new_values)
+        self._apply_assignments(assignments, new_values)
 
     def _lookup_settable_directives(
         self, pairs: list[tuple[str, str]], is_local: bool, is_loading: bool
@@ -235,14 +235,14 @@ class Config(AllDirectives):
         allowed = self.enable_protected_configs
         return allowed == "yes" or (allowed == "local" and is_local)
 
-    def _apply(
+    def _apply_assignments(
         self, assignments: list[tuple[str, AnyDirective, str]], new_values: list[object]
     ) -> None:
-        old_values = [self.__dict__[directive.attribute] for _, directive, _ in assignments]
+        old_values = [self.__dict__[directive.attribute_name] for _, directive, _ in assignments]
         changed: list[tuple[str, AnyDirective]] = []
         for (name, directive, _), old, new in zip(assignments, old_values, new_values, strict=True):
-            self.__dict__[directive.attribute] = new
-            if old != new or directive.has_trait(Trait.ALWAYS_REAPPLIED):
+            self.__dict__[directive.attribute_name] = new
+            if old != new or directive.has_trait(Trait.REAPPLIED_IF_UNCHANGED):
                 changed.append((name, directive))
         called: list[ConfigChangeHook] = []
         for name, directive in changed:
@@ -254,7 +254,7 @@ class Config(AllDirectives):
                 if reason is None:
                     continue
                 for (_, other, _), old in zip(assignments, old_values, strict=True):
-                    self.__dict__[other.attribute] = old
+                    self.__dict__[other.attribute_name] = old
                 for earlier in called:
                     earlier()
                 raise _config_set_error(name.lower(), reason)
@@ -265,32 +265,32 @@ class Config(AllDirectives):
         """Reject names that lead out of `dir` on this system, such as `C:x` or `NUL` on Windows."""
         if (
             directive.name in _FILE_NAME_DIRECTIVES
-            and self._files
-            and not self._files.is_valid_file_name(name)
+            and self._file_system
+            and not self._file_system.is_valid_file_name(name)
         ):
             raise InvalidConfigValueError(f"{name!r} is not a valid file name on this system")
 
     def _hooks_of(self, directive: AnyDirective) -> list[ConfigChangeHook]:
-        hooks = self._hooks.get(directive.name, [])
+        hooks = self._change_hooks.get(directive.name, [])
         return [self._change_directory, *hooks] if directive.name == "dir" else hooks
 
     def _change_directory(self) -> str | None:
-        if self._files is None:
+        if self._file_system is None:
             return None
         try:
-            self.__dict__["dir"] = self._files.change_directory(self.dir)
+            self.__dict__["dir"] = self._file_system.change_directory(self.dir)
         except OSError as failure:
             return failure.strerror or str(failure)
         return None
 
     def _warn_if_unsupported(self, directive: AnyDirective) -> None:
-        is_default = self.__dict__[directive.attribute] == directive.default
+        is_default = self.__dict__[directive.attribute_name] == directive.default
         if not directive.is_supported and not is_default:
             self._warn_once(directive.name)
 
     def _warn_once(self, name: str) -> None:
-        if name not in self._warned:
-            self._warned.add(name)
+        if name not in self._warned_directives:
+            self._warned_directives.add(name)
             self.warnings.append(
                 f"Directive '{name}' is accepted, but has no effect in Clustrio."
                 + _NO_EFFECT_HINTS.get(name, "")
@@ -298,7 +298,7 @@ class Config(AllDirectives):
 
     # --- files and the command line ---------------------------------------------------------------
 
-    def set_line_handler(self, name: str, handler: LineHandler) -> None:
+    def set_line_handler(self, name: str, handler: ConfigLineHandler) -> None:
         """Pass `user`, `rename-command` or `loadmodule` lines to `handler`."""
         assert name in FILE_ONLY_DIRECTIVES, name
         self._line_handlers[name] = handler
@@ -309,24 +309,29 @@ class Config(AllDirectives):
         If this raises `ConfigError`, the configuration is left in an unusable state.
         """
         self._load_lines(text, depth=0)
-        for name in _SECRETS_WITH_FILES:
-            if (conflict := self._conflict_with_file(name)) is not None:
+        for name in _DIRECTIVES_WITH_FILE_VARIANT:
+            if (conflict := self._file_variant_conflict_error(name)) is not None:
                 raise ConfigFileError(None, "", conflict)
         if self.cluster_join:
-            unset = [name for name in CLUSTER_JOIN_DEFAULTS if name not in self._loaded]
+            unset = [
+                name for name in CLUSTER_JOIN_DEFAULTS if name not in self._directives_seen_in_file
+            ]
             self._load_lines(
                 "\n".join(f"{name} {CLUSTER_JOIN_DEFAULTS[name]}" for name in unset), depth=0
             )
             if not self.cluster_enabled:
                 raise ConfigFileError(None, "", "cluster-join needs cluster-enabled yes")
-        if isinstance(self.maxmemory, AutoSize) and "maxmemory-clients" not in self._loaded:
+        if (
+            isinstance(self.maxmemory, AutoSize)
+            and "maxmemory-clients" not in self._directives_seen_in_file
+        ):
             self._load_lines(
                 f"maxmemory-clients {CLUSTER_JOIN_DEFAULTS['maxmemory-clients']}", depth=0
             )
         if self.cluster_enabled and self.replicaof is not None:
             raise ConfigFileError(None, "", "replicaof directive not allowed in cluster mode")
         if self.cluster_enabled and self.databases > 1:
-            if "databases" in self._loaded:
+            if "databases" in self._directives_seen_in_file:
                 self.warnings.append(
                     f"WARNING: Changing databases number from {self.databases} to 1 since we are"
                     " in cluster mode",
@@ -341,22 +346,22 @@ class Config(AllDirectives):
             tokens = split_args(line)
             if tokens is None:
                 reason = "Unbalanced quotes in configuration line"
-                raise ConfigFileError(number, self._redacted(line), reason)
+                raise ConfigFileError(number, self._redact_line(line), reason)
             if not tokens:
                 continue
             try:
                 self._load_line(tokens[0].lower(), tokens[1:], depth)
             except InvalidConfigValueError as error:
-                raise ConfigFileError(number, self._redacted(line), error.reason) from None
+                raise ConfigFileError(number, self._redact_line(line), error.reason) from None
 
-    def _redacted(self, line: str) -> str:
+    def _redact_line(self, line: str) -> str:
         """Return a line for an error message, without its arguments if they may be secret."""
         name = re.split(r"[ \t=:]", line, maxsplit=1)[0]
         is_secret = self.is_sensitive(name.strip("\"'")) or name.lower() == "user"
         return f"{name} (redacted)" if is_secret and name != line else line
 
     def _load_line(self, name: str, args: list[str], depth: int) -> None:
-        directive = find_file_directive(name)
+        directive = find_directive_for_config_file(name)
         if directive is not None:
             self._load_directive(directive, args)
         elif name in OBSOLETE_DIRECTIVES and len(args) == 1:
@@ -369,8 +374,8 @@ class Config(AllDirectives):
             self._load_file_only_directive(name, args)
         elif name in UNSUPPORTED_NEWER_DIRECTIVES and args:
             self._warn_once(name)
-        elif name in UNSUPPORTED_ACCESS_DIRECTIVES and args:
-            if " ".join(args).lower() != UNSUPPORTED_ACCESS_DIRECTIVES[name]:
+        elif name in UNSUPPORTED_SECURITY_DIRECTIVES and args:
+            if " ".join(args).lower() != UNSUPPORTED_SECURITY_DIRECTIVES[name]:
                 raise InvalidConfigValueError(UNSUPPORTED_ACCESS_DIRECTIVE_ERROR)
         elif "." in name:
             if not args:
@@ -383,22 +388,22 @@ class Config(AllDirectives):
             raise InvalidConfigValueError(_BAD_DIRECTIVE + _did_you_mean_hint(name))
 
     def _load_directive(self, directive: AnyDirective, args: list[str]) -> None:
-        if directive.kind.takes_multiple_args:
+        if directive.value_kind.takes_multiple_args:
             if len(args) == 1 and args[0]:
                 # A single quoted argument may contain all values, as in `--bind "127.0.0.1 ::1"`.
                 args = split_args(args[0]) or []
         elif len(args) != 1:
             raise InvalidConfigValueError(_WRONG_ARG_COUNT)
-        elif fallback := NEWER_VALUE_FALLBACKS.get((directive.name, args[0].lower())):
+        elif fallback := FALLBACKS_FOR_NEWER_VALUES.get((directive.name, args[0].lower())):
             self.warnings.append(
                 f"'{directive.name} {args[0]}' is not available here: using '{fallback}' instead."
             )
             args = [fallback]
-        current = self.__dict__[directive.attribute]
-        is_first = directive.name not in self._loaded
-        self.__dict__[directive.attribute] = directive.parse_in_file(args, current, is_first)
+        current = self.__dict__[directive.attribute_name]
+        is_first = directive.name not in self._directives_seen_in_file
+        self.__dict__[directive.attribute_name] = directive.parse_in_file(args, current, is_first)
         self._check_file_name(directive, " ".join(args))
-        self._loaded.add(directive.name)
+        self._directives_seen_in_file.add(directive.name)
         if directive.name == "dir":
             reason = self._change_directory()
             if reason is not None:
@@ -421,15 +426,15 @@ class Config(AllDirectives):
             raise InvalidConfigValueError(
                 f"include directives are nested more than {INCLUDE_DEPTH_MAX} deep"
             )
-        if self._files is None:
+        if self._file_system is None:
             raise UnreadableFileError(path, "this configuration has no access to files")
         paths = [path]
         if any(letter in path for letter in "*?["):
-            paths = self._files.glob(path)
+            paths = self._file_system.glob(path)
         text = ""
         for each in paths:
             try:
-                text += self._files.read(each)
+                text += self._file_system.read(each)
             except OSError as failure:
                 raise UnreadableFileError(each, failure.strerror or str(failure)) from None
         self._load_lines(text, depth + 1)
@@ -448,26 +453,30 @@ class Config(AllDirectives):
         are kept. On a sentinel, `sentinel_lines` replaces all `sentinel ...` lines.
         """
         rewriter = ConfigRewriter(_directive_name_of_line)
-        rewriter.read(old_text)
+        rewriter.load_existing_text(old_text)
         for directive in AllDirectives.directives():
-            value = self.__dict__[directive.attribute]
-            lines = directive.kind.rewrite_lines(value, directive.default)
+            value = self.__dict__[directive.attribute_name]
+            lines = directive.value_kind.rewrite_lines(value, directive.default)
             if shows_defaults:
-                lines = [RewriteLine(line.arguments, forced=True) for line in lines]
+                lines = [RewriteLine(line.arguments, is_appended_if_missing=True) for line in lines]
             if directive.name == "save" and self.is_sentinel:
                 lines = []
             if directive.name == "replicaof" and self.cluster_enabled:
                 lines = []  # A cluster stores its replication topology in nodes.conf.
             if directive.name == "databases" and self.cluster_enabled:
-                lines = [RewriteLine(line.arguments, forced=False) for line in lines]
-            rewriter.replace(directive.name, lines)
+                lines = [
+                    RewriteLine(line.arguments, is_appended_if_missing=False) for line in lines
+                ]
+            rewriter.replace_directive_lines(directive.name, lines)
         if self.aclfile:
-            rewriter.replace("user", [])
+            rewriter.replace_directive_lines("user", [])
         elif user_lines is not None:
-            rewriter.replace("user", [RewriteLine(line, forced=True) for line in user_lines])
+            rewriter.replace_directive_lines(
+                "user", [RewriteLine(line, is_appended_if_missing=True) for line in user_lines]
+            )
         if self.is_sentinel:
             rewriter.replace_lines_starting_with("sentinel", sentinel_lines)
-        return rewriter.result()
+        return rewriter.rewritten_text()
 
 
 def _did_you_mean_hint(name: str) -> str:
@@ -498,7 +507,7 @@ def _is_duplicate_parameter(
 
 def _directive_name_of_line(tokens: list[str]) -> str | None:
     name = tokens[0].lower()
-    directive = find_file_directive(name)
+    directive = find_directive_for_config_file(name)
     if directive is not None:
         return directive.name
     if name == "sentinel":
@@ -506,7 +515,7 @@ def _directive_name_of_line(tokens: list[str]) -> str | None:
     is_kept = name in {
         *FILE_ONLY_DIRECTIVES,
         *UNSUPPORTED_NEWER_DIRECTIVES,
-        *UNSUPPORTED_ACCESS_DIRECTIVES,
+        *UNSUPPORTED_SECURITY_DIRECTIVES,
     }
     return name if is_kept else None
 

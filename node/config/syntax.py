@@ -197,10 +197,10 @@ class CommandLine:
     mode: CommandLineMode = CommandLineMode.SERVE
     config_path: str | None = None
     reads_standard_input: bool = False
-    options: str = ""
+    directive_lines: str = ""
 
 
-_MODES: Final = {
+_MODE_BY_OPTION: Final = {
     "-v": CommandLineMode.VERSION,
     "--version": CommandLineMode.VERSION,
     "-h": CommandLineMode.HELP,
@@ -213,8 +213,8 @@ def parse_command_line(arguments: Sequence[str]) -> CommandLine:
     """Parse the arguments after the program name: `[file | -] [--directive value ...]`."""
     if not arguments:
         return CommandLine()
-    if arguments[0] in _MODES:
-        return CommandLine(_MODES[arguments[0]])
+    if arguments[0] in _MODE_BY_OPTION:
+        return CommandLine(_MODE_BY_OPTION[arguments[0]])
     if arguments[0] == "--test-memory":
         raise CommandLineError(
             "The memory test is not available in Clustrio; use redis-server for it."
@@ -224,7 +224,7 @@ def parse_command_line(arguments: Sequence[str]) -> CommandLine:
     return CommandLine(
         config_path=arguments[0] if has_path else None,
         reads_standard_input=reads_standard_input,
-        options=options,
+        directive_lines=options,
     )
 
 
@@ -265,7 +265,7 @@ def join_config_sources(file_text: str, standard_input: str, options: str) -> st
     return file_text + standard_input + "\n" + options
 
 
-def is_plain_path(path: str) -> bool:
+def is_path_safe_unquoted(path: str) -> bool:
     """Return whether a path can be part of an ACL rule, which is saved without quoting."""
     return path.isprintable() and not any(letter in path for letter in " \"'")
 

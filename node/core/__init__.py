@@ -14,16 +14,16 @@ from .loop import frames, messages
 from .state import *
 from .store import adaptive, reuse
 
-_STALE: Final = (
+_STALE_BUILD_WARNING: Final = (
     "the compiled core is older than its sources, so the pure-Python core is used. "
     "Run `make install` to rebuild it."
 )
-_plain: Final = {
+_pure_python_exports: Final = {
     name: getattr(each, name)
     for each in (plain, frames, messages, adaptive, reuse)
     for name in each.__all__
 }
-_core: dict[str, Any] = _plain
+_selected_exports: dict[str, Any] = _pure_python_exports
 if TYPE_CHECKING:
     from .loop.frames import *
     from .loop.messages import *
@@ -36,11 +36,14 @@ elif os.environ.get("CLUSTRIO_PURE") != "1":
         from . import compiled
 
         # The sources are only present in a Git checkout.
-        if sources.MAIN.exists() and vars(compiled).get("SOURCE_DIGEST") != sources.source_digest():
-            warnings.warn(_STALE, RuntimeWarning, stacklevel=1)
+        if (
+            sources.MAIN_PYX_PATH.exists()
+            and vars(compiled).get("SOURCE_DIGEST") != sources.source_digest()
+        ):
+            warnings.warn(_STALE_BUILD_WARNING, RuntimeWarning, stacklevel=1)
         else:
-            _core = vars(compiled)
+            _selected_exports = vars(compiled)
 
-IS_COMPILED: Final = _core is not _plain
+IS_COMPILED: Final = _selected_exports is not _pure_python_exports
 
-globals().update((name, _core[name]) for name in _plain)
+globals().update((name, _selected_exports[name]) for name in _pure_python_exports)

@@ -15,10 +15,11 @@ from cpython.bytearray cimport PyByteArray_AS_STRING
 from libc.stdint cimport (
     INT64_MAX, INT64_MIN, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t)
 
-from ..errors import REPLY_TOO_LONG, WRONG_TYPE
-from ..values.numbers import format_double_passed
+from ..errors import NO_MEMORY_FOR_REPLY, WRONG_TYPE
+from ..values.numbers import format_script_number_arg
 from .state import (
-    ALL_WRITES as _ALL_WRITES, LATITUDE_MAXIMUM, LATITUDE_MINIMUM, SAMPLE_BYTES, SAMPLED_READS)
+    DEPENDS_ON_ALL_WRITES as _ALL_WRITES, LATITUDE_MAXIMUM, LATITUDE_MINIMUM, HOT_KEY_SAMPLE_BYTES,
+    READS_PER_HOT_KEY_SAMPLE)
 
 cdef extern from *:
     """

@@ -8,15 +8,15 @@ from .call.call import CoreCommand, in_core
 from .call.call import parse_int_or_raise as bytes_to_int
 from .loop.held_replies import HeldReplies
 from .loop.loop import CommandBase, DataPlaneBase, Loop, SessionBase
-from .state import ClockBase, EffectsBase, Limits, MemoryBudget, Statistics
+from .state import ClockBase, CommandStats, EffectsBase, EncodingLimits, MemoryBudget
 from .store.codec import Codec
-from .store.lzf import lzf_compress, lzf_expand
+from .store.lzf import lzf_compress, lzf_decompress
 from .store.pages import (
     PageStats,
+    can_allocate_pages,
     can_get_memory,
     count_input_bytes,
-    has_memory,
-    mark_pages,
+    mark_pages_for_defrag,
     page_stats,
     release_page,
 )
@@ -30,28 +30,29 @@ from .store.snapshot import (
 )
 from .store.store import Store
 from .types.hashes import HashValue
-from .types.lists import ListValue, add_listpack, list_nodes
+from .types.lists import ListValue, add_listpack, encode_quicklist_nodes
 from .types.members import encode_members, field_batch
-from .types.registers import count_registers, merge_registers
+from .types.registers import merge_registers, register_histogram
 from .types.sets import SetValue, difference, intersection, union
-from .types.sketches import add_bits, has_bits, hash32, hash64
+from .types.sketches import bloom_add, bloom_contains, hash32, hash64
 from .types.stream_groups import Consumer, ConsumerGroup
 from .types.streams import StreamValue
-from .types.vectors import Vectors, compare_rows_with
-from .types.zsets import ZSetValue, load_scores, save_scores
+from .types.vectors import Vectors, dot_products_with_rows
+from .types.zsets import ZSetValue, encode_members_with_scores, load_members_with_scores
 
 __all__ = [
     "ClockBase",
     "Codec",
     "CommandBase",
+    "CommandStats",
     "Consumer",
     "ConsumerGroup",
     "CoreCommand",
     "DataPlaneBase",
     "EffectsBase",
+    "EncodingLimits",
     "HashValue",
     "HeldReplies",
-    "Limits",
     "ListValue",
     "Loop",
     "MemoryBudget",
@@ -59,41 +60,40 @@ __all__ = [
     "RemovedKeys",
     "SessionBase",
     "SetValue",
-    "Statistics",
     "Store",
     "StreamValue",
     "Vectors",
     "ZSetValue",
-    "add_bits",
     "add_listpack",
+    "bloom_add",
+    "bloom_contains",
     "bytes_to_float",
     "bytes_to_int",
+    "can_allocate_pages",
     "can_get_memory",
     "checksum",
-    "compare_rows_with",
     "count_input_bytes",
-    "count_registers",
     "decode_listpack",
     "decode_rdb_strings",
     "difference",
+    "dot_products_with_rows",
     "encode_elements",
     "encode_members",
+    "encode_members_with_scores",
+    "encode_quicklist_nodes",
     "encode_rdb_strings",
     "field_batch",
-    "has_bits",
-    "has_memory",
     "hash32",
     "hash64",
     "in_core",
     "intersection",
-    "list_nodes",
-    "load_scores",
+    "load_members_with_scores",
     "lzf_compress",
-    "lzf_expand",
-    "mark_pages",
+    "lzf_decompress",
+    "mark_pages_for_defrag",
     "merge_registers",
     "page_stats",
+    "register_histogram",
     "release_page",
-    "save_scores",
     "union",
 ]

@@ -17,20 +17,20 @@ from pathlib import Path
 from typing import Final
 
 DIRECTORY: Final = Path(__file__).parent
-MAIN: Final = DIRECTORY / "compiled.pyx"
-HEADER: Final = DIRECTORY / "system.h"
+MAIN_PYX_PATH: Final = DIRECTORY / "compiled.pyx"
+C_HEADER_PATH: Final = DIRECTORY / "system.h"
 #: The output of `translation.py`.
-TRANSLATED: Final = DIRECTORY / "commands.pxi"
+TRANSLATION_OUTPUT_PATH: Final = DIRECTORY / "commands.pxi"
 #: Modules whose classes are translated.
-SHARED: Final = tuple(
+SHARED_MODULE_PATHS: Final = tuple(
     DIRECTORY / name
     for name in ("loop/frames.py", "loop/messages.py", "store/adaptive.py", "store/reuse.py")
 )
-_TRANSLATOR: Final = DIRECTORY / "translation.py"
+_TRANSLATOR_PATH: Final = DIRECTORY / "translation.py"
 #: Translating takes half a second, which is too slow for every import, so the result is cached.
-_CACHE: Final = DIRECTORY / ".source-digest"
+_DIGEST_CACHE_PATH: Final = DIRECTORY / ".source-digest"
 
-_COMMENTS: Final = re.compile(
+_CYTHON_COMMENT_PATTERN: Final = re.compile(
     r"""
     (?P<code>
         ^\#\ cython:.*                                    # a compiler directive
@@ -42,7 +42,7 @@ _COMMENTS: Final = re.compile(
     """,
     re.MULTILINE | re.VERBOSE,
 )
-_C_COMMENTS: Final = re.compile(r"/\*.*?\*/", re.DOTALL)
+_C_COMMENT_PATTERN: Final = re.compile(r"/\*.*?\*/", re.DOTALL)
 
 
 def _read(path: Path) -> str:
@@ -55,33 +55,42 @@ def command_files() -> list[Path]:
     return sorted(DIRECTORY.with_name("commands").glob("*.py"))
 
 
-def translate() -> str:
+def translate_to_cython() -> str:
     """Return the Cython translation of the commands and classes that both cores share."""
-    translation = runpy.run_path(str(_TRANSLATOR))
+    translation = runpy.run_path(str(_TRANSLATOR_PATH))
     text: str = translation["translated"]({path.stem: _read(path) for path in command_files()})
-    return text + "".join(translation["translated_classes"](_read(path)) for path in SHARED)
+    return text + "".join(
+        translation["translated_classes"](_read(path)) for path in SHARED_MODULE_PATHS
+    )
 
 
 def without_comments(text: str) -> str:
     """Return Cython source without its comments, docstrings and blank lines."""
-    code = _COMMENTS.sub(lambda match: match["code"] or match["string"] or "", text)
+    code = _CYTHON_COMMENT_PATTERN.sub(lambda match: match["code"] or match["string"] or "", text)
     return "\n".join(line.rstrip() for line in code.splitlines() if line.strip())
 
 
 def source_digest() -> str:
     """Return a digest of the code that is compiled into the core."""
-    written = [MAIN, *sorted(set(DIRECTORY.rglob("*.pxi")) - {TRANSLATED})]
-    inputs = (Path(__file__), _TRANSLATOR, HEADER, *written, *SHARED, *command_files())
+    written = [MAIN_PYX_PATH, *sorted(set(DIRECTORY.rglob("*.pxi")) - {TRANSLATION_OUTPUT_PATH})]
+    inputs = (
+        Path(__file__),
+        _TRANSLATOR_PATH,
+        C_HEADER_PATH,
+        *written,
+        *SHARED_MODULE_PATHS,
+        *command_files(),
+    )
     key = sha256(b"".join(path.read_bytes() for path in inputs)).hexdigest()
     with suppress(OSError):
-        cached_key, _, digest = _read(_CACHE).partition(" ")
+        cached_key, _, digest = _read(_DIGEST_CACHE_PATH).partition(" ")
         if cached_key == key and len(digest) == len(key):
             return digest
-    texts = [*map(without_comments, [*map(_read, written), translate()])]
-    texts += _C_COMMENTS.sub("", _read(HEADER)).split()
+    texts = [*map(without_comments, [*map(_read, written), translate_to_cython()])]
+    texts += _C_COMMENT_PATTERN.sub("", _read(C_HEADER_PATH)).split()
     digest = sha256("\n".join(texts).encode()).hexdigest()
     with suppress(OSError):  # In a read-only checkout, imports are only slower.
-        _CACHE.write_text(f"{key} {digest}", encoding="utf-8")
+        _DIGEST_CACHE_PATH.write_text(f"{key} {digest}", encoding="utf-8")
     return digest
 
 

@@ -9,8 +9,8 @@ cdef enum:
 
 
 cdef class ClockBase:
-    cdef public int64_t now_ms, monotonic_ms, tick_deadline_ms, ahead_ms, shift_ms
-    cdef public bint is_replaying, is_system_clock, is_embedded
+    cdef public int64_t now_ms, monotonic_ms, tick_deadline_ms, advanced_by_ms, test_time_shift_ms
+    cdef public bint is_replaying, is_system_clock, reads_time_through_python
 
     def __init__(self, int64_t now_ms=0, int64_t monotonic_ms=0):
         self.now_ms, self.monotonic_ms = now_ms, monotonic_ms
@@ -19,22 +19,22 @@ cdef class ClockBase:
 
 cdef class EffectsBase:
     cdef public int64_t dirty
-    cdef public bint observed, has_stream_consumers, wants_events, wants_misses, wants_all
-    cdef public bint pending, has_untracked_writes
-    cdef public int depth, audience
+    cdef public bint has_consumers, has_stream_consumers, wants_events, wants_misses, wants_full_effects
+    cdef public bint has_pending_effects, has_untracked_writes
+    cdef public int nesting_depth, propagation_target
     cdef uint32_t marks[SLOT_COUNT]
-    cdef public tuple prefixes
-    cdef readonly dict touched
-    cdef public bint marks_extension_values
+    cdef public tuple watched_prefixes
+    cdef readonly dict touched_keys
+    cdef public bint watches_extension_values
 
     def __cinit__(self, *args, **options):
-        self.audience, self.prefixes, self.touched = 3, (), {}
+        self.propagation_target, self.watched_prefixes, self.touched_keys = 3, (), {}
 
-    def mark(self, uint32_t slot, int more):
+    def adjust_slot_watch_count(self, uint32_t slot, int more):
         self.marks[slot % SLOT_COUNT] += more
 
 
-cdef class Limits:
+cdef class EncodingLimits:
     cdef public int64_t hash_max_listpack_entries, hash_max_listpack_value
     cdef public int64_t list_max_listpack_size
     cdef public int64_t set_max_intset_entries, set_max_listpack_entries, set_max_listpack_value
@@ -58,19 +58,19 @@ cdef class Limits:
 
 cdef class MemoryBudget:
     cdef public int64_t used_bytes, limit_bytes, evicted_count
-    cdef public int64_t unused_max_bytes
+    cdef public int64_t fragmentation_limit_bytes
     cdef public bint is_limited, only_volatile
-    cdef public int order, samples
+    cdef public int eviction_order, eviction_samples
 
     def __cinit__(self):
-        self.order, self.samples = -1, 5
-        self.unused_max_bytes = INT64_MAX
+        self.eviction_order, self.eviction_samples = -1, 5
+        self.fragmentation_limit_bytes = INT64_MAX
 
     cdef inline bint _is_exceeded(self) noexcept:
         return (self.is_limited and self.used_bytes > self.limit_bytes) or HEAP.is_out_of_memory
 
     cdef inline bint _is_fragmented(self) noexcept:
-        return HEAP.held + HEAP.spare - HEAP.live > self.unused_max_bytes
+        return HEAP.held + HEAP.spare - HEAP.live > self.fragmentation_limit_bytes
 
     @property
     def is_exceeded(self):
@@ -81,10 +81,10 @@ cdef class MemoryBudget:
         return self._is_fragmented()
 
 
-cdef class Statistics:
+cdef class CommandStats:
     cdef public int64_t nanoseconds, rejected, failed
     cdef readonly int64_t calls
-    cdef public Statistics total
+    cdef public CommandStats all_commands_total
     cdef int64_t calls_by_size[40]
 
     def reset(self):
@@ -100,39 +100,39 @@ cdef class Statistics:
         cdef int size = 0
         self.nanoseconds += nanoseconds
         self.calls += calls
-        if self.total is not None:
-            self.total.nanoseconds += nanoseconds
-            self.total.calls += calls
+        if self.all_commands_total is not None:
+            self.all_commands_total.nanoseconds += nanoseconds
+            self.all_commands_total.calls += calls
         while microseconds > 0 and size < 39:
             microseconds >>= 1
             size += 1
         self.calls_by_size[size] += calls
 
-    def count_run(self, int64_t nanoseconds, int64_t calls):
+    def record_calls(self, int64_t nanoseconds, int64_t calls):
         self.count(nanoseconds, calls)
 
 
 cdef class CommandBase:
-    cdef public object function, in_core, full_name
+    cdef public object function, core_implementation, full_name
     cdef public dict subcommands
-    cdef public Statistics statistics
-    cdef public int64_t min_args, direct_max_args, max_args, fast_max_args
+    cdef public CommandStats statistics
+    cdef public int64_t min_args, ungated_max_args, max_args, untimed_max_args
     cdef public int first_key, last_key, key_step
-    cdef public bint keeps_asking, can_queue, is_allowed_in_scripts, is_write, accesses_data
+    cdef public bint keeps_asking, can_queue_in_multi, is_allowed_in_scripts, is_write, accesses_data
     cdef public bint is_exec
 
 
 cdef class DataPlaneBase:
-    cdef public object before_sending, poll
-    cdef public list awake
-    cdef public int epoll
-    cdef public bint is_idle, is_interrupted
+    cdef public object before_sending_replies, poll
+    cdef public list clients_with_output
+    cdef public int epoll_fd
+    cdef public bint is_waiting_for_trio, must_return_to_scheduler
 
 
 cdef class SessionBase:
     cdef public Store db
-    cdef public object encoder, push_encoder, stream, wait, last_command, translate
-    cdef public tuple shortcut
+    cdef public object encoder, push_encoder, stream, wait, last_command, non_resp_handler
+    cdef public tuple non_resp_read_fast_path
     cdef public list backlog, outbox, queue
     cdef public frozenset rights
     cdef public bint gated, is_gated_only_by_multi, asking, is_direct
@@ -143,7 +143,7 @@ cdef class SessionBase:
     # Whether some of this client's input in the current pass was handed to Python.
     cdef bint is_handed_to_python
     cdef public int descriptor, state
-    cdef public int64_t last_request_ms, turn_bytes, script_time_us
-    cdef public int64_t required_pass, held_reply_pass, held_reply_bytes
+    cdef public int64_t last_request_ms, reply_bytes_per_turn_max, script_time_us
+    cdef public int64_t reply_depends_on_pass, held_reply_pass, held_reply_bytes
     cdef public int64_t received_bytes, sent_bytes, request_count
-    cdef public object channels, on_ack
+    cdef public object channels, on_durable_ack

@@ -9,33 +9,34 @@ from typing import Any, Final
 #: Values of `Store.access_metric`, which selects what is tracked per key: the last access, only for
 #: OBJECT IDLETIME; the last access for LRU, which is also saved in snapshots; the access frequency
 #: for LFU; or the last modification for LRM.
-IDLE_TIME_ONLY: Final = 0
-LAST_ACCESS: Final = 1
-FREQUENCY: Final = 2
-LAST_CHANGE: Final = 3
+TRACK_IDLE_TIME_ONLY: Final = 0
+TRACK_LAST_ACCESS: Final = 1
+TRACK_FREQUENCY: Final = 2
+TRACK_LAST_CHANGE: Final = 3
 #: How `Store.victim` selects keys: not at all, at random, by LRU, LFU or LRM, or by expiration.
 NO_EVICTION: Final = -1
-AT_RANDOM: Final = 0
-BY_ACCESS: Final = 1
-BY_EXPIRY: Final = 2
+EVICT_AT_RANDOM: Final = 0
+EVICT_BY_ACCESS: Final = 1
+EVICT_BY_EXPIRY: Final = 2
 #: The initial and maximum values of a key's LFU counter.
-LFU_START: Final = 5
+LFU_COUNTER_INITIAL: Final = 5
 LFU_MAX: Final = 255
-#: One in `SAMPLED_READS` reads is sampled, up to `SAMPLE_BYTES`, to find the hot keys.
-SAMPLED_READS: Final = 16
-SAMPLE_BYTES: Final = 400
+#: One in `READS_PER_HOT_KEY_SAMPLE` reads is sampled, up to `HOT_KEY_SAMPLE_BYTES`, to find the hot
+#: keys.
+READS_PER_HOT_KEY_SAMPLE: Final = 16
+HOT_KEY_SAMPLE_BYTES: Final = 400
 #: How long to keep polling for further requests before yielding to other tasks.
-LINGER_S: Final = 0.0005
+REQUEST_POLL_LINGER_S: Final = 0.0005
 #: How long to serve clients before yielding to other tasks.
-SLICE_NS: Final = 2_000_000
-#: The value of `SessionBase.required_pass` for a reply that may depend on any write. See
+CLIENT_TIME_SLICE_NS: Final = 2_000_000
+#: The value of `SessionBase.reply_depends_on_pass` for a reply that may depend on any write. See
 #: `loop/held_replies.py`.
-ALL_WRITES: Final = 1 << 62
+DEPENDS_ON_ALL_WRITES: Final = 1 << 62
 #: Reading from a client is paused while its held replies exceed this size.
 HELD_REPLY_MAX_BYTES: Final = 1024 * 1024
 #: The memory overhead of a key in addition to its allocation, and of a TTL.
-KEY_BYTES: Final = 10
-LIFETIME_BYTES: Final = 8
+KEY_OVERHEAD_BYTES: Final = 10
+TTL_OVERHEAD_BYTES: Final = 8
 #: The valid latitude range, which is that of the Web Mercator projection.
 LATITUDE_MINIMUM: Final = -85.05112878
 LATITUDE_MAXIMUM: Final = 85.05112878
@@ -45,13 +46,13 @@ class ClockBase:
     """The part of the clock that the core reads."""
 
     __slots__ = (
-        "ahead_ms",
-        "is_embedded",
+        "advanced_by_ms",
         "is_replaying",
         "is_system_clock",
         "monotonic_ms",
         "now_ms",
-        "shift_ms",
+        "reads_time_through_python",
+        "test_time_shift_ms",
         "tick_deadline_ms",
     )
 
@@ -60,38 +61,38 @@ class ClockBase:
         self.now_ms = now_ms
         #: Monotonic time in milliseconds, used by the gossip core.
         self.monotonic_ms = monotonic_ms
-        #: Set by `Clock.expect_tick`. After this time, the cluster must tick before any client is
-        #: served.
+        #: Set by `Clock.set_cluster_tick_deadline`. After this time, the cluster must tick before
+        #: any client is served.
         self.tick_deadline_ms = 1 << 62
         #: Whether commands from a primary or a file are running, in which case keys don't expire.
         self.is_replaying = False
         #: Whether the core may read the system clock directly.
         self.is_system_clock = False
         #: The offset from the system's Unix time. Only `clustrio.Server.advance` sets it.
-        self.ahead_ms = 0
+        self.advanced_by_ms = 0
         #: Set if the Unix time must be read through Python, where a test may have replaced it.
-        self.is_embedded = False
+        self.reads_time_through_python = False
         #: How far a test has moved `now_ms` away from the time that has really passed.
-        self.shift_ms = 0
+        self.test_time_shift_ms = 0
 
 
 class EffectsBase:
     """The part of the effects that the core reads and updates."""
 
     __slots__ = (
-        "audience",
-        "depth",
         "dirty",
+        "has_consumers",
+        "has_pending_effects",
         "has_stream_consumers",
         "has_untracked_writes",
-        "marks_extension_values",
-        "observed",
-        "pending",
-        "prefixes",
-        "touched",
-        "wants_all",
+        "nesting_depth",
+        "propagation_target",
+        "touched_keys",
         "wants_events",
+        "wants_full_effects",
         "wants_misses",
+        "watched_prefixes",
+        "watches_extension_values",
     )
 
     def __init__(self) -> None:
@@ -99,29 +100,29 @@ class EffectsBase:
         self.dirty = 0
         #: Whether there are any consumers; whether any needs events in addition to the propagated
         #: commands; and whether any needs events for missing and new keys.
-        self.observed = self.wants_events = self.wants_misses = False
+        self.has_consumers = self.wants_events = self.wants_misses = False
         #: Whether any consumer, such as a replica, needs all propagated commands.
         self.has_stream_consumers = False
         #: Whether any consumer needs the full effects of every command. Otherwise, the encoded
         #: commands and the changes in marked slots are sufficient.
-        self.wants_all = False
+        self.wants_full_effects = False
         #: The (database, key) pairs that have changed and haven't been delivered yet.
-        self.touched: dict[tuple[int, bytes], None] = {}
-        #: Changed keys with one of these prefixes are added to `touched`. The compiled core records
-        #: no events for them, and delivers them in batches across requests.
-        self.prefixes: tuple[bytes, ...] = ()
+        self.touched_keys: dict[tuple[int, bytes], None] = {}
+        #: Changed keys with one of these prefixes are added to `touched_keys`. The compiled core
+        #: records no events for them, and delivers them in batches across requests.
+        self.watched_prefixes: tuple[bytes, ...] = ()
         #: Whether keys holding extension types count as marked. Only Python can store those.
-        self.marks_extension_values = False
+        self.watches_extension_values = False
         #: Whether any recorded effects are waiting to be delivered.
-        self.pending = False
+        self.has_pending_effects = False
         #: Whether any write was propagated whose keys the compiled loop doesn't know.
         self.has_untracked_writes = False
         #: The nesting depth of transactions and scripts.
-        self.depth = 0
+        self.nesting_depth = 0
         #: The `PropagationTarget` that receives the changes. Scripts can restrict it.
-        self.audience = 3
+        self.propagation_target = 3
 
-    def mark(self, slot: int, more: int) -> None:
+    def adjust_slot_watch_count(self, slot: int, more: int) -> None:
         """Add `more` (1 or -1) to the number of reasons to report changes in a slot.
 
         Only the compiled loop needs this. In unmarked slots, it changes keys without recording
@@ -129,14 +130,14 @@ class EffectsBase:
         """
 
 
-class Statistics:
+class CommandStats:
     """The counters of one command on one node."""
 
-    __slots__ = ("calls", "failed", "histogram", "nanoseconds", "rejected", "total")
+    __slots__ = ("all_commands_total", "calls", "failed", "histogram", "nanoseconds", "rejected")
 
     def __init__(self) -> None:
         #: The totals across all commands, if they are needed.
-        self.total: Statistics | None = None
+        self.all_commands_total: CommandStats | None = None
         self.reset()
 
     def reset(self) -> None:
@@ -145,13 +146,13 @@ class Statistics:
         #: Call counts for LATENCY HISTOGRAM, indexed by the bit length of the microseconds.
         self.histogram = [0] * 40
 
-    def count_run(self, nanoseconds: int, calls: int) -> None:
+    def record_calls(self, nanoseconds: int, calls: int) -> None:
         """Count `calls` calls that took `nanoseconds` in total."""
         self.nanoseconds += nanoseconds
         self.calls += calls
-        if self.total is not None:
-            self.total.nanoseconds += nanoseconds
-            self.total.calls += calls
+        if self.all_commands_total is not None:
+            self.all_commands_total.nanoseconds += nanoseconds
+            self.all_commands_total.calls += calls
         self.histogram[min(39, (nanoseconds // calls // 1000).bit_length())] += calls
 
 
@@ -160,12 +161,12 @@ class MemoryBudget:
 
     __slots__ = (
         "evicted_count",
+        "eviction_order",
+        "eviction_samples",
+        "fragmentation_limit_bytes",
         "is_limited",
         "limit_bytes",
         "only_volatile",
-        "order",
-        "samples",
-        "unused_max_bytes",
         "used_bytes",
     )
 
@@ -175,12 +176,12 @@ class MemoryBudget:
         self.is_limited = False
         self.limit_bytes = 0
         #: The eviction policy; see `Store.victim`. `NO_EVICTION` disables eviction.
-        self.order = NO_EVICTION
+        self.eviction_order = NO_EVICTION
         self.only_volatile = False
-        self.samples = 5
+        self.eviction_samples = 5
         self.evicted_count = 0
         #: The amount of unused memory in resident pages above which `is_fragmented` is true.
-        self.unused_max_bytes = 1 << 62
+        self.fragmentation_limit_bytes = 1 << 62
 
     @property
     def is_exceeded(self) -> bool:
@@ -193,7 +194,7 @@ class MemoryBudget:
         return False
 
 
-class Limits:
+class EncodingLimits:
     """The thresholds at which collections change encoding, mostly named after directives."""
 
     __slots__ = (

@@ -5,8 +5,9 @@ unchanged. For the compiled core, `setup.py` collects these functions in `comman
 the helper functions and constants they use. Names from `errors` are imported there too; names from
 `core` already exist in the compiled core.
 
-The modules in `sources.SHARED` are appended, with the attributes of their classes turned into C
-struct fields. `int` becomes a 64-bit integer, `float` a double, and `bool` a C boolean.
+The modules in `sources.SHARED_MODULE_PATHS` are appended, with the attributes of their classes
+turned into C struct fields. `int` becomes a 64-bit integer, `float` a double, and `bool` a C
+boolean.
 """
 
 import ast
@@ -15,7 +16,7 @@ from collections.abc import Mapping
 from typing import Any
 
 _DECORATOR_NAME = "in_core"
-_TYPES = {
+_CYTHON_TYPE_BY_ANNOTATION = {
     "int": "int64_t",
     "float": "double",
     "bool": "bint",
@@ -36,7 +37,7 @@ _UNCHANGED_TYPES = {
     *("CachedScript", "LuaState", "ScriptState", "EffectsBase", "NumberArray"),
 }
 #: Python always performs these checks, but the rest of the core disables them.
-_CHECK_DECORATORS = [
+_SAFETY_CHECK_DECORATORS = [
     f"@cython.{check}(True)" for check in ("boundscheck", "wraparound", "nonecheck")
 ]
 
@@ -48,7 +49,7 @@ class TranslationError(Exception):
     """A command uses something that isn't available in the core."""
 
 
-def _type_of(annotation: ast.expr | None) -> str:
+def _annotation_text(annotation: ast.expr | None) -> str:
     return "None" if annotation is None else ast.unparse(annotation).strip("'\"")
 
 
@@ -72,15 +73,15 @@ class _CommandModule(ast.NodeTransformer):
 
     def __init__(self, name: str, text: str, families: "dict[str, _CommandModule]") -> None:
         self.name = name
-        self.families = families
+        self.modules_by_name = families
         self.functions: dict[str, ast.FunctionDef] = {}
         self.constants: dict[str, ast.expr] = {}
-        self.imported: dict[str, str] = {}
+        self.module_by_imported_name: dict[str, str] = {}
         for node in ast.parse(text).body:
             if isinstance(node, ast.FunctionDef):
                 self.functions[node.name] = node
             elif isinstance(node, ast.ImportFrom):
-                self.imported |= {
+                self.module_by_imported_name |= {
                     each.asname or each.name: node.module or "" for each in node.names
                 }
             elif (
@@ -97,29 +98,29 @@ class _CommandModule(ast.NodeTransformer):
                 for each in function.decorator_list
             )
         ]
-        self.errors: set[str] = set()
-        self.made: dict[str, str] = {}
-        self.written: dict[str, str] = {}
+        self.imported_error_names: set[str] = set()
+        self.object_constant_sources: dict[str, str] = {}
+        self.translated_functions: dict[str, str] = {}
         self._locals: set[str] = set()
-        self._declared: dict[str, str] = {}
+        self._declared_c_types: dict[str, str] = {}
 
-    def write(self) -> None:
+    def translate_commands(self) -> None:
         """Translate the commands and their dependencies."""
         for name in self.commands:
-            self._write(name)
+            self._translate_function(name)
 
-    def _write(self, name: str) -> None:
-        if name in self.written:
+    def _translate_function(self, name: str) -> None:
+        if name in self.translated_functions:
             return
-        self.written[name] = ""
-        outer = self._locals, self._declared
+        self.translated_functions[name] = ""
+        outer = self._locals, self._declared_c_types
         function = self.functions[name]
-        self._locals, self._declared = _local_names(function), {}
-        returned = _type_of(function.returns)
+        self._locals, self._declared_c_types = _local_names(function), {}
+        returned = _annotation_text(function.returns)
         parameters = ", ".join(
-            f"{_TYPES.get(kind, kind.partition('[')[0])} {argument.arg}"
+            f"{_CYTHON_TYPE_BY_ANNOTATION.get(kind, kind.partition('[')[0])} {argument.arg}"
             for argument in function.args.args
-            for kind in [_type_of(argument.annotation)]
+            for kind in [_annotation_text(argument.annotation)]
         )
         module = ast.Module(_without_docstring(function.body), type_ignores=[])
         body = ast.unparse(self.visit(module)).splitlines()
@@ -128,20 +129,20 @@ class _CommandModule(ast.NodeTransformer):
             "",
             "@cython.infer_types(True)",
             "@cython.cdivision(False)",
-            f"cdef {_TYPES.get(returned, returned)} {self.name}_{name}({parameters})"
-            f"{_EXCEPT_CLAUSES.get(returned, ' except *' if returned == 'Slice' else '')}:",
-            *(f"    cdef {kind} {variable}" for variable, kind in self._declared.items()),
+            f"cdef {_CYTHON_TYPE_BY_ANNOTATION.get(returned, returned)} "
+            f"{self.name}_{name}({parameters}){_EXCEPT_CLAUSES.get(returned, ' except *' if returned == 'Slice' else '')}:",
+            *(f"    cdef {kind} {variable}" for variable, kind in self._declared_c_types.items()),
             *(f"    {line}" for line in body),
             *(["    return 0"] if returned == "None" else []),
         ]
-        self.written[name] = "\n".join(lines)
-        self._locals, self._declared = outer
+        self.translated_functions[name] = "\n".join(lines)
+        self._locals, self._declared_c_types = outer
 
-    def _value_of(self, name: str) -> Any:
+    def _evaluate_constant(self, name: str) -> Any:
         """Evaluate a numeric or string constant."""
         expression = self.constants[name]
         used = {each.id for each in ast.walk(expression) if isinstance(each, ast.Name)}
-        names = {each: _KNOWN_CONSTANTS.get(each) or self._value_of(each) for each in used}
+        names = {each: _KNOWN_CONSTANTS.get(each) or self._evaluate_constant(each) for each in used}
         return eval(ast.unparse(expression), {"__builtins__": {}, **names})
 
     # --- AST transformations ----------------------------------------------------------------------
@@ -150,8 +151,10 @@ class _CommandModule(ast.NodeTransformer):
         return self.generic_visit(node) if node.value else ast.Return(ast.Constant(0))
 
     def visit_AnnAssign(self, node: ast.AnnAssign) -> ast.AST | None:
-        kind = _type_of(node.annotation)
-        self._declared[ast.unparse(node.target)] = _TYPES.get(kind, kind)
+        kind = _annotation_text(node.annotation)
+        self._declared_c_types[ast.unparse(node.target)] = _CYTHON_TYPE_BY_ANNOTATION.get(
+            kind, kind
+        )
         if node.value is None:
             return None
         return ast.Assign([node.target], self.visit(node.value), lineno=0)
@@ -161,36 +164,40 @@ class _CommandModule(ast.NodeTransformer):
         if name in self._locals:
             return node
         if name in self.functions:
-            self._write(name)
+            self._translate_function(name)
         elif name in self.constants:
             try:
-                return ast.Constant(self._value_of(name))
+                return ast.Constant(self._evaluate_constant(name))
             except (KeyError, NameError):
-                self.made[name] = ast.unparse(self.visit(self.constants[name]))
-        elif (other := self.families.get(self.imported.get(name, ""))) is not None:
+                self.object_constant_sources[name] = ast.unparse(self.visit(self.constants[name]))
+        elif (
+            other := self.modules_by_name.get(self.module_by_imported_name.get(name, ""))
+        ) is not None:
             outer, other._locals = other._locals, set()
             found = other.visit_Name(node)
             other._locals = outer
             return found
-        elif self.imported.get(name) == "errors":
-            self.errors.add(name)
+        elif self.module_by_imported_name.get(name) == "errors":
+            self.imported_error_names.add(name)
             return node
-        elif self.imported.get(name, "").startswith("core") or hasattr(builtins, name):
+        elif self.module_by_imported_name.get(name, "").startswith("core") or hasattr(
+            builtins, name
+        ):
             return node
         else:
             raise TranslationError(f"{self.name}: the core has no {name}")
         return ast.Name(f"{self.name}_{name}", node.ctx)
 
 
-def translated(modules: Mapping[str, str]) -> str:
+def translate_command_modules(modules: Mapping[str, str]) -> str:
     """Return the Cython source for the core commands in `modules` (name to source)."""
     by_name: dict[str, _CommandModule] = {}
     for name, text in sorted(modules.items()):
         by_name[name] = _CommandModule(name, text, by_name)
     families = [*by_name.values()]
     for family in families:
-        family.write()
-    errors = sorted(set[str]().union(*(family.errors for family in families)))
+        family.translate_commands()
+    errors = sorted(set[str]().union(*(family.imported_error_names for family in families)))
     lines = [
         '"""Made by `translation.py` from the modules in `node/commands/`: do not edit."""',
         "",
@@ -199,10 +206,10 @@ def translated(modules: Mapping[str, str]) -> str:
     lines += [
         f"cdef object {family.name}_{name} = {value}"
         for family in families
-        for name, value in family.made.items()
+        for name, value in family.object_constant_sources.items()
     ]
     for family in families:
-        lines += family.written.values()
+        lines += family.translated_functions.values()
     lines += ["", "", "#: The functions of the commands by their modules and names.", "IN_CORE = {"]
     lines += [
         f'    "{family.name}.{name}": <size_t>{family.name}_{name},'
@@ -216,17 +223,17 @@ def translated(modules: Mapping[str, str]) -> str:
 
 
 def _c_type(annotation: ast.expr | None) -> str:
-    name = _type_of(annotation).removesuffix(" | None").partition("[")[0]
+    name = _annotation_text(annotation).removesuffix(" | None").partition("[")[0]
     return (
         name
         if name in _UNCHANGED_TYPES
         else "object"
         if name == "None"
-        else _TYPES.get(name, "object")
+        else _CYTHON_TYPE_BY_ANNOTATION.get(name, "object")
     )
 
 
-def _is_dynamic(method: ast.FunctionDef) -> bool:
+def _needs_dynamic_dispatch(method: ast.FunctionDef) -> bool:
     """Return whether a method needs dynamic dispatch: it is special or abstract."""
     return method.name.startswith("__") or isinstance(method.body[-1], ast.Raise)
 
@@ -241,13 +248,13 @@ def _function_lines(function: ast.FunctionDef, *, is_method: bool) -> list[str]:
             *([] if arguments.vararg is None else [f"*{arguments.vararg.arg}"]),
         ]
     )
-    lines = [*_CHECK_DECORATORS, f"def {name}({parameters}):"]
+    lines = [*_SAFETY_CHECK_DECORATORS, f"def {name}({parameters}):"]
     if not is_method:
         lines[-1] = f"cpdef {_c_type(function.returns)} {name}({parameters}):"
-    elif not _is_dynamic(function):
+    elif not _needs_dynamic_dispatch(function):
         # `cpdef` would be slower, because each call checks for an override in a subclass.
         names = ", ".join(each.arg for each in arguments.args[1:])
-        lines += [f"    return self.{name}_in_c({names})", "", *_CHECK_DECORATORS]
+        lines += [f"    return self.{name}_in_c({names})", "", *_SAFETY_CHECK_DECORATORS]
         lines.append(f"cdef {_c_type(function.returns)} {name}_in_c({parameters}):")
     for statement in _without_docstring(function.body):
         if isinstance(statement, ast.AnnAssign):
@@ -259,7 +266,7 @@ def _function_lines(function: ast.FunctionDef, *, is_method: bool) -> list[str]:
     return lines
 
 
-def translated_classes(text: str) -> str:
+def translate_shared_module(text: str) -> str:
     """Return the Cython source for a module of classes, functions and integer constants.
 
     Any attribute with the same name as one of the module's methods is assumed to be that method. A
@@ -269,8 +276,8 @@ def translated_classes(text: str) -> str:
     module = ast.parse(text)
     members = [each for node in module.body if isinstance(node, ast.ClassDef) for each in node.body]
     functions = [each for each in members if isinstance(each, ast.FunctionDef)]
-    methods = {each.name for each in functions if not _is_dynamic(each)}
-    others = {each.name for each in functions if _is_dynamic(each)}
+    methods = {each.name for each in functions if not _needs_dynamic_dispatch(each)}
+    others = {each.name for each in functions if _needs_dynamic_dispatch(each)}
     others |= {ast.unparse(each.target) for each in members if isinstance(each, ast.AnnAssign)}
     attributes = [each for each in ast.walk(module) if isinstance(each, ast.Attribute)]
     others |= {each.attr for each in attributes if not isinstance(each.ctx, ast.Load)}

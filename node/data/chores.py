@@ -1,6 +1,6 @@
 """Run background work ("chores") in small steps between requests.
 
-    expiry = chores.add("expiry", step, backlog, high_backlog=100_000)
+    expiry = chores.add("expiry", step, backlog, backlog_for_max_share=100_000)
     expiry.wake()
 
 Chores can use all of a node's idle time. Under load, each chore gets a share of the time that grows
@@ -22,7 +22,7 @@ MIN_TIME_SHARE: Final = 0.05
 #: Combined share of all chores when they are far behind.
 _MAX_TIME_SHARE: Final = 0.6
 #: Time limit for a turn (a run of consecutive steps), after which clients are served again.
-_TURN_NS: Final = 1_000_000
+_TURN_BASE_NS: Final = 1_000_000
 #: A turn may last as long as the preceding pass over the clients, up to this limit. Otherwise, long
 #: pipelines would write keys faster than they can be expired.
 _TURN_MAX_NS: Final = 25_000_000
@@ -43,9 +43,9 @@ class Chore:
     #: Returns the amount of remaining work in any unit, such as keys. Must be cheap to call.
     backlog: Callable[[], int]
     #: The backlog at which the chore receives the maximum share of time. May change at any time.
-    high_backlog: int
+    backlog_for_max_share: int
     #: The share of time that the chore is guaranteed under any load.
-    share: float
+    min_time_share: float
     #: The LATENCY event under which slow steps are recorded, if any.
     latency_event: str
     #: Whether clients must be served between any two of its steps.
@@ -54,7 +54,7 @@ class Chore:
     is_awake: bool = False
     #: When the next step is due, even if clients are waiting.
     due_ns: int = 0
-    steps: int = 0
+    step_count: int = 0
     spent_ns: int = 0
     longest_step_ns: int = 0
 
@@ -77,7 +77,7 @@ class Chores:
         self._last_turn_ended_ns = 0
         self._by_name: dict[str, Chore] = {}
         #: The chores that are waiting to run.
-        self.awake: list[Chore] = []
+        self.awake_chores: list[Chore] = []
         #: Called when a chore wakes up.
         self.on_wake: Callable[[], object] = do_nothing
         #: Called after each step, to deliver its effects.
@@ -114,9 +114,9 @@ class Chores:
         # A chore doesn't accumulate credit while it sleeps.
         now_ns = self.timer()
         chore.due_ns = max(chore.due_ns, now_ns)
-        if not self.awake:
+        if not self.awake_chores:
             self._last_turn_ended_ns = now_ns
-        self.awake.append(chore)
+        self.awake_chores.append(chore)
         self.on_wake()
 
     def on_tick(self) -> None:
@@ -128,27 +128,31 @@ class Chores:
     def reset_counts(self) -> None:
         """Reset the statistics, for CONFIG RESETSTAT."""
         for chore in self:
-            chore.steps = chore.spent_ns = chore.longest_step_ns = 0
+            chore.step_count = chore.spent_ns = chore.longest_step_ns = 0
 
     # --- turns -----------------------------------------------------------------------------------
 
-    def due_in_ns(self) -> int:
+    def ns_until_next_due(self) -> int:
         """Return the time until the next step is due. At least one chore must be awake."""
-        return min(chore.due_ns for chore in self.awake) - self.timer()
+        return min(chore.due_ns for chore in self.awake_chores) - self.timer()
 
     def run_next(self) -> None:
         """Run one step, even if it isn't due. Call this when no client is waiting."""
-        if self.awake:
-            self._last_turn_ended_ns = self._run(min(self.awake, key=_BY_DUE_TIME), _TURN_NS)
+        if self.awake_chores:
+            self._last_turn_ended_ns = self._run(
+                min(self.awake_chores, key=_BY_DUE_TIME), _TURN_BASE_NS
+            )
 
     def run_due(self) -> None:
         """Run only the steps that are due. Call this when clients are waiting."""
         started_ns = now_ns = self.timer()
-        turn_ns = min(max(_TURN_NS, started_ns - self._last_turn_ended_ns), _TURN_MAX_NS)
+        turn_ns = min(max(_TURN_BASE_NS, started_ns - self._last_turn_ended_ns), _TURN_MAX_NS)
         done: list[Chore] = []
         while now_ns - started_ns < turn_ns:
             chore = min(
-                (each for each in self.awake if each not in done), key=_BY_DUE_TIME, default=None
+                (each for each in self.awake_chores if each not in done),
+                key=_BY_DUE_TIME,
+                default=None,
             )
             if chore is None or chore.due_ns > now_ns:
                 break
@@ -159,7 +163,7 @@ class Chores:
 
     def run_until(self, is_time_up: Callable[[], bool]) -> None:
         """Run steps until all chores sleep or time is up, on nodes without a scheduler."""
-        while self.awake and not is_time_up():
+        while self.awake_chores and not is_time_up():
             self.run_next()
 
     def _run(self, chore: Chore, turn_ns: int) -> int:
@@ -167,18 +171,20 @@ class Chores:
         timer = self.timer
         started_ns = timer()
         deadline_ns = started_ns + CHORE_STEP_MAX_NS
-        urgency = min(1.0, chore.backlog() / max(1, chore.high_backlog))
-        share = chore.share + urgency * max(0, _MAX_TIME_SHARE / len(self.awake) - chore.share)
+        urgency = min(1.0, chore.backlog() / max(1, chore.backlog_for_max_share))
+        share = chore.min_time_share + urgency * max(
+            0, _MAX_TIME_SHARE / len(self.awake_chores) - chore.min_time_share
+        )
         # Mark the chore as asleep during its step, so that a wake() during the step isn't lost.
-        self.awake.remove(chore)
+        self.awake_chores.remove(chore)
         chore.is_awake = False
         if chore.step(lambda: timer() >= deadline_ns) and not chore.is_awake:
             chore.is_awake = True
-            self.awake.append(chore)
+            self.awake_chores.append(chore)
         self.after_step()
         now_ns = timer()
         duration_ns = now_ns - started_ns
-        chore.steps += 1
+        chore.step_count += 1
         chore.spent_ns += duration_ns
         chore.longest_step_ns = max(chore.longest_step_ns, duration_ns)
         if chore.latency_event:

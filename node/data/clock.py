@@ -6,44 +6,44 @@ from ..core import ClockBase
 class Clock(ClockBase):
     """The time as the node sees it: constant during a command, a script or a transaction."""
 
-    __slots__ = ("is_loading", "is_paused")
+    __slots__ = ("are_clients_paused", "is_loading")
 
     def __init__(self, now_ms: int = 0, monotonic_ms: int = 0) -> None:
         super().__init__(now_ms, monotonic_ms)
         #: Set while clients are paused. Expired keys are hidden but not deleted.
-        self.is_paused = False
+        self.are_clients_paused = False
         #: Set while data is being loaded. Nothing is deleted until loading finishes.
         self.is_loading = False
 
     @property
-    def steady_ms(self) -> int:
+    def unfrozen_now_ms(self) -> int:
         """The time for timeouts and heartbeats, which keeps running if a test freezes `now_ms`.
 
         It equals `now_ms`, except in an embedded server.
         """
-        return self.now_ms - self.shift_ms
+        return self.now_ms - self.test_time_shift_ms
 
     def unix_time_us(self) -> int:
         """Return the exact time, even within a pass. The runtime uses the system clock."""
         return self.now_ms * 1000
 
-    def elapsed_ms(self) -> int:
+    def read_monotonic_ms(self) -> int:
         """Return the current monotonic time, including time spent in system suspend."""
         return self.monotonic_ms
 
-    def catch_up(self) -> None:
+    def refresh_time(self) -> None:
         """Advance the time within a pass."""
         self.now_ms = self.unix_time_us() // 1000
 
-    def load(self, is_loading: bool) -> None:
+    def set_loading(self, is_loading: bool) -> None:
         """Set whether the data is being loaded."""
         self.is_loading = is_loading
 
-    def pause(self, is_paused: bool) -> None:
+    def set_clients_paused(self, is_paused: bool) -> None:
         """Set whether clients are paused."""
-        self.is_paused = is_paused
+        self.are_clients_paused = is_paused
 
-    def expect_tick(self, deadline_ms: int) -> None:
+    def set_cluster_tick_deadline(self, deadline_ms: int) -> None:
         """Set the deadline for the next cluster tick.
 
         If the deadline is missed, another node may have replaced this one.

@@ -7,19 +7,19 @@ values of a node share one `CollectionLimits`, so CONFIG SET takes effect for al
 from typing import Final
 from weakref import WeakSet
 
-from ..core import Limits
+from ..core import EncodingLimits
 from ..values.producers import IDMP_DEFAULT_DURATION_S, IDMP_DEFAULT_MAXSIZE, IdempotentProducers
 
 
-class CollectionLimits(Limits):
-    """A node's limits. See `Limits` for the fields and their defaults."""
+class CollectionLimits(EncodingLimits):
+    """A node's limits. See `EncodingLimits` for the fields and their defaults."""
 
-    __slots__ = ("producers", "stream_idmp_duration", "stream_idmp_maxsize")
+    __slots__ = ("stream_idmp_duration", "stream_idmp_maxsize", "stream_producers")
 
     def __init__(self, **limits: int) -> None:
         super().__init__()
         #: The idempotent producer state of each of the node's streams.
-        self.producers: WeakSet[IdempotentProducers] = WeakSet()
+        self.stream_producers: WeakSet[IdempotentProducers] = WeakSet()
         self.stream_idmp_duration, self.stream_idmp_maxsize = (
             IDMP_DEFAULT_DURATION_S,
             IDMP_DEFAULT_MAXSIZE,
@@ -29,7 +29,7 @@ class CollectionLimits(Limits):
 
     def register_producers(self, producers: IdempotentProducers) -> None:
         """Track the producers of a stream for as long as it exists."""
-        self.producers.add(producers)
+        self.stream_producers.add(producers)
 
 
 #: For values that don't belong to a node.

@@ -32,29 +32,29 @@ from .dictionary_trials import DictionaryTrial, TrainingJob, compressed_size
 from .keyspace import Keyspace
 
 #: Runs a function in a thread. The loop then calls back with its result or its failure.
-RunJob = Callable[[Callable[[], Any], Callable[[Any, BaseException | None], None]], None]
+ThreadJobRunner = Callable[[Callable[[], Any], Callable[[Any, BaseException | None], None]], None]
 
 #: The approximate memory of a dictionary with its tables and zstd's working memory.
-DICTIONARY_BYTES: Final = 1 << 20
+DICTIONARY_MEMORY_BYTES: Final = 1 << 20
 #: A dictionary isn't replaced while values still use this many.
 _DICTIONARIES_MAX: Final = 4
 #: Memory is close to the limit when less than 1/N of `maxmemory` is free.
 _NEAR_LIMIT_DIVISOR: Final = 16
 #: A round starts when 1/N of `maxmemory` has been stored raw. In a full cache, raw values displace
 #: keys, so reads alone may thaw less than that. Even less is worth a round as a last resort.
-_RAW_BYTES_DIVISOR: Final = 16
-_THAWED_BYTES_DIVISOR: Final = 64
-_LAST_RESORT_DIVISOR: Final = 1024
+_ROUND_TRIGGER_RAW_DIVISOR: Final = 16
+_NEAR_LIMIT_TRIGGER_DIVISOR: Final = 64
+_PRE_EVICTION_TRIGGER_DIVISOR: Final = 1024
 #: A cache stops being full when 1/N of `maxmemory` is free.
-_NOT_FULL_DIVISOR: Final = 8
+_NOT_FULL_FREE_MEMORY_DIVISOR: Final = 8
 #: Eviction may start when 1/N of `maxmemory` is free, because it keeps a reserve.
 _EVICTION_RESERVE_DIVISOR: Final = 128
 #: In a full cache, values may thaw until the limit is exceeded by 1/N of `maxmemory`.
-_THAW_SLACK_DIVISOR: Final = 1024
+_DECOMPRESS_OVERSHOOT_DIVISOR: Final = 1024
 #: Unpacked values can't be sampled or compressed, so they may only take 1/N of `maxmemory`.
 _UNPACKED_BYTES_DIVISOR: Final = 16
 #: A full cache only waits for a round if that or the previous one has freed 1/N of `maxmemory`.
-_USEFUL_ROUND_DIVISOR: Final = 256
+_ROUND_SAVINGS_MIN_DIVISOR: Final = 256
 #: Sampling stops at 1/N of `maxmemory` within these bounds, at this many values, or after looking
 #: at this many keys. Training holds the GIL for about 0.3 ms per 1,000 values.
 _SAMPLE_BYTES_DIVISOR: Final = 32
@@ -65,9 +65,9 @@ _SAMPLE_ATTEMPTS_MAX: Final = 50_000
 #: One sample in this many is used to measure the dictionary instead of to train it.
 _TEST_SAMPLE_STRIDE: Final = 8
 #: A value with more copies than this among the samples is common, and may be used for both.
-_COMMON_VALUE_THRESHOLD: Final = 2
+_COMMON_VALUE_DUPLICATES: Final = 2
 #: A dictionary is only used if it saves this fraction of the memory, and more than it costs.
-_GAIN_MIN: Final = 1 / 32
+_MEMORY_SAVING_FRACTION_MIN: Final = 1 / 32
 #: A new dictionary must shrink the values to this fraction of their size with the current one.
 _NEW_DICTIONARY_SIZE_RATIO_MAX: Final = 0.9
 #: A smaller gain is enough if growing data is about to reach the limit.
@@ -105,22 +105,22 @@ class Compression:
         self._own_keyspace = self._keyspace = keyspace
         self._defrag, self._timer, self._warn = defrag, timer, warn
         self.codec: Final = Codec(timer)
-        self._run_job: RunJob = _run_synchronously
+        self._run_job: ThreadJobRunner = _run_synchronously
         #: Called when `is_behind`, `used_bytes` or the size of the data may have changed.
         self.on_progress: Callable[[], None] = do_nothing
         self.training_count = self.training_ns = self.round_count = 0
         self._maxmemory_bytes = 0
         #: `maxmemory`, or 0 while compression is disabled.
-        self._limit_bytes = 0
+        self._maxmemory_if_enabled = 0
         #: The part of `maxmemory` that isn't available for data.
         self._overhead_bytes = 0
         #: The content of the current dictionary.
         self._dictionary_content: bytes | None = None
-        self._training: Iterator[None] | None = None
+        self._training_steps: Iterator[None] | None = None
         #: The most recent job. It outlives a canceled training, and delays the next one.
-        self._job: TrainingJob | None = None
+        self._training_job: TrainingJob | None = None
         self._sample_bytes = 0
-        self._round: Iterator[None] | None = None
+        self._compression_round_steps: Iterator[None] | None = None
         #: Whether all values have yet to be visited with the current dictionary.
         self._has_new_dictionary = False
         #: Whether the current or next round is expected to free enough to be worth waiting for.
@@ -129,20 +129,20 @@ class Compression:
         self._would_reject_writes = False
         #: Whether keys were evicted since there was last plenty of room, and their latest count.
         self._has_evicted, self._evicted_count = False, 0
-        #: The part of the codec's `offered_bytes` that is known not to be raw.
-        self._settled_bytes = 0
-        #: The codec's `offered_bytes` after the last training.
-        self._offered_at_training = 0
+        #: The part of the codec's `candidate_input_bytes` that is known not to be raw.
+        self._processed_input_bytes = 0
+        #: The codec's `candidate_input_bytes` after the last training.
+        self._input_bytes_at_last_training = 0
         #: The number of times that `maxmemory` must be written before the next training.
         self._retrain_interval = 0.0
         #: The lowest memory usage and the highest compression ratio since the last training.
         self._min_data_bytes, self._best_ratio = 0, 1.0
         self._has_ratio_worsened = False
         #: The latest compression ratio that was measured while no work was pending.
-        self._settled_ratio: float | None = None
+        self._last_idle_compression_ratio: float | None = None
         self._chore = chores.add("compression", self._step, self._backlog, high_backlog=1)
 
-    def connect(self, run_job: RunJob) -> None:
+    def set_job_runner(self, run_job: ThreadJobRunner) -> None:
         """Train with `run_job` from now on, so that training doesn't block the clients."""
         self._run_job = run_job
 
@@ -159,14 +159,14 @@ class Compression:
         limit_bytes = maxmemory_bytes if is_enabled else 0
         if maxmemory_bytes != self._maxmemory_bytes:
             self._min_data_bytes = 0
-        elif not self._limit_bytes:
+        elif not self._maxmemory_if_enabled:
             # A cache that is already full keeps evicting, instead of waiting for the training.
             self._min_data_bytes = self._data_bytes
-        if limit_bytes != self._limit_bytes and self._dictionary_content is None:
+        if limit_bytes != self._maxmemory_if_enabled and self._dictionary_content is None:
             self._retrain_interval = 0
-        self._maxmemory_bytes, self._limit_bytes = maxmemory_bytes, limit_bytes
+        self._maxmemory_bytes, self._maxmemory_if_enabled = maxmemory_bytes, limit_bytes
         if not limit_bytes:
-            self._cancel()
+            self._cancel_training_and_round()
         self.on_tick()
         self.on_progress()
 
@@ -175,7 +175,7 @@ class Compression:
         self._overhead_bytes = size_bytes
         self._update_thresholds()
 
-    def follow(self, keyspace: Keyspace | None) -> None:
+    def set_loading_keyspace(self, keyspace: Keyspace | None) -> None:
         """Work on a keyspace that is being loaded aside, or with None, on the node's own again.
 
         The new keyspace has its own budget and gets its own dictionary.
@@ -183,7 +183,10 @@ class Compression:
         self._keyspace = keyspace or self._own_keyspace
         if keyspace is None:
             # The keys have moved to other databases, so a round has to start over.
-            self._round, self._has_new_dictionary = None, self._dictionary_content is not None
+            self._compression_round_steps, self._has_new_dictionary = (
+                None,
+                self._dictionary_content is not None,
+            )
             return
         if self._own_keyspace.codec is not None:
             keyspace.use_codec(self.codec)
@@ -191,30 +194,30 @@ class Compression:
 
     def discard_dictionary(self) -> None:
         """Stop using the dictionary and the samples, which contain parts of the values."""
-        self._cancel()
-        self._adopt(None)
-        self._retrain_interval = self._min_data_bytes = self.codec.raw_bytes = 0
-        self._settled_ratio = None
+        self._cancel_training_and_round()
+        self._adopt_dictionary(None)
+        self._retrain_interval = self._min_data_bytes = self.codec.uncompressed_written_bytes = 0
+        self._last_idle_compression_ratio = None
         self._update_thresholds()
         self.on_progress()
 
-    def _cancel(self) -> None:
-        self._training = self._round = None
+    def _cancel_training_and_round(self) -> None:
+        self._training_steps = self._compression_round_steps = None
         self._would_reject_writes = False
         if not self.is_training:
-            self._job, self._sample_bytes = None, 0
+            self._training_job, self._sample_bytes = None, 0
 
     @property
     def used_bytes(self) -> int:
         """The memory of the dictionaries and the samples."""
-        return self.codec.usage()[0] * DICTIONARY_BYTES + self._sample_bytes
+        return self.codec.usage_stats()[0] * DICTIONARY_MEMORY_BYTES + self._sample_bytes
 
     @property
     def expected_ratio(self) -> float | None:
         """The compression ratio to expect when memory is full, or None if it isn't known yet."""
-        if not self._limit_bytes:
+        if not self._maxmemory_if_enabled:
             return 1.0
-        return self._settled_ratio if self._is_memory_tight else None
+        return self._last_idle_compression_ratio if self._is_memory_tight else None
 
     def reset_counts(self) -> None:
         """Reset the statistics, for CONFIG RESETSTAT."""
@@ -227,17 +230,17 @@ class Compression:
         """Watch for changes in the data, and free a dictionary that is no longer needed."""
         if self._own_keyspace.codec is None:
             return
-        _, value_count, saved_bytes = self.codec.usage()
-        if self._training is None and not self.is_training:
-            self._job, self._sample_bytes = None, 0
+        _, value_count, saved_bytes = self.codec.usage_stats()
+        if self._training_steps is None and not self.is_training:
+            self._training_job, self._sample_bytes = None, 0
         if self._dictionary_content is not None and not value_count:
             is_empty = not any(each.key_count() for each in self._databases())
-            if is_empty or not self._limit_bytes:
+            if is_empty or not self._maxmemory_if_enabled:
                 self.discard_dictionary()
         self._min_data_bytes = min(self._min_data_bytes, self._data_bytes)
         # Writes that were compressed immediately don't explain values that become raw later.
-        settled_bytes = self.codec.offered_bytes - self.codec.raw_bytes
-        self._settled_bytes = max(self._settled_bytes, settled_bytes)
+        settled_bytes = self.codec.candidate_input_bytes - self.codec.uncompressed_written_bytes
+        self._processed_input_bytes = max(self._processed_input_bytes, settled_bytes)
         # While there are two keyspaces, the codec's statistics cover both.
         is_settled = not (self._is_round_pending or self._is_packing_due)
         if self._is_memory_tight and self._keyspace is self._own_keyspace and is_settled:
@@ -245,12 +248,12 @@ class Compression:
             self._best_ratio = max(self._best_ratio, ratio)
             self._has_ratio_worsened = ratio < _RETRAIN_RATIO_THRESHOLD * self._best_ratio
             if not self._is_training_pending:
-                self._settled_ratio = ratio
+                self._last_idle_compression_ratio = ratio
             is_useless = (
-                self._dictionary_content is not None and saved_bytes < DICTIONARY_BYTES // 2
+                self._dictionary_content is not None and saved_bytes < DICTIONARY_MEMORY_BYTES // 2
             )
             if is_useless and not self._is_training_pending:
-                self._adopt(None)
+                self._adopt_dictionary(None)
         self._update_thresholds()
 
     # --- the memory limit -------------------------------------------------------------------------
@@ -269,7 +272,7 @@ class Compression:
     @property
     def is_training(self) -> bool:
         """Whether the thread is at work. `catch_up` may have nothing to do until it finishes."""
-        return self._job is not None and not self._job.is_done
+        return self._training_job is not None and not self._training_job.is_done
 
     @property
     def has_work(self) -> bool:
@@ -284,8 +287,8 @@ class Compression:
     def catch_up_fully(self, should_stop: Callable[[], bool] = bool) -> None:
         """Block until `is_behind` is False or `should_stop`, without waiting for the thread."""
         while self.is_behind and not should_stop():
-            if self._job is not None and self.is_training:
-                self._job.run()
+            if self._training_job is not None and self.is_training:
+                self._training_job.run()
             self.catch_up(lambda: should_stop() or not self.is_behind)
 
     def compress_if_over_limit(self) -> None:
@@ -299,16 +302,19 @@ class Compression:
             deadline_ns = self._timer() + CHORE_STEP_MAX_NS
             self.catch_up(lambda: not budget.is_exceeded or self._timer() >= deadline_ns)
 
-    def start_last_resort(self) -> bool:
+    def try_compress_before_oom(self) -> bool:
         """Fall behind if there is any hope of freeing memory, and return `is_behind`.
 
         Call this before rejecting a write.
         """
         if not (self._is_active and self._is_near_limit):
             return False
-        has_raw = self.codec.raw_bytes > self._limit_bytes // _LAST_RESORT_DIVISOR
-        if self._limit_bytes and self._dictionary_content is not None and has_raw:
-            self._round = self._round or self._run_round()
+        has_raw = (
+            self.codec.uncompressed_written_bytes
+            > self._maxmemory_if_enabled // _PRE_EVICTION_TRIGGER_DIVISOR
+        )
+        if self._maxmemory_if_enabled and self._dictionary_content is not None and has_raw:
+            self._compression_round_steps = self._compression_round_steps or self._run_round()
         self._would_reject_writes = True
         self._update_thresholds()
         self._would_reject_writes = self._is_worth_waiting_for
@@ -319,7 +325,9 @@ class Compression:
     @property
     def _is_active(self) -> bool:
         """Whether there is a limit, and compression is enabled or still has a dictionary."""
-        return bool(self._limit_bytes or (self._maxmemory_bytes and self._dictionary_content))
+        return bool(
+            self._maxmemory_if_enabled or (self._maxmemory_bytes and self._dictionary_content)
+        )
 
     @property
     def _data_bytes(self) -> int:
@@ -327,7 +335,9 @@ class Compression:
 
     @property
     def _is_memory_tight(self) -> bool:
-        return bool(self._limit_bytes) and self._data_bytes >= self.codec.compress_above_bytes
+        return (
+            bool(self._maxmemory_if_enabled) and self._data_bytes >= self.codec.compress_above_bytes
+        )
 
     def _data_bytes_with_headroom(self, divisor: int) -> int:
         """Return the size of the data at which 1/`divisor` of `maxmemory` is free."""
@@ -336,12 +346,12 @@ class Compression:
     @property
     def _is_near_limit(self) -> bool:
         return self._data_bytes >= max(
-            self._limit_bytes // 2, self._data_bytes_with_headroom(_NEAR_LIMIT_DIVISOR)
+            self._maxmemory_if_enabled // 2, self._data_bytes_with_headroom(_NEAR_LIMIT_DIVISOR)
         )
 
     @property
     def _has_eviction_policy(self) -> bool:
-        return bool(self._own_keyspace.budget.order != NO_EVICTION)
+        return bool(self._own_keyspace.budget.eviction_order != NO_EVICTION)
 
     @property
     def _is_full_cache(self) -> bool:
@@ -354,13 +364,14 @@ class Compression:
         return is_at_limit and self._has_eviction_policy and not self._is_full_cache
 
     @property
-    def _is_last_resort(self) -> bool:
+    def _would_evict_or_reject(self) -> bool:
         return self._would_reject_writes or self._would_start_evicting
 
     @property
-    def _has_grown(self) -> bool:
+    def _has_grown_enough_to_retrain(self) -> bool:
         return (
-            self._data_bytes - self._min_data_bytes >= self._limit_bytes // _RETRAIN_GROWTH_DIVISOR
+            self._data_bytes - self._min_data_bytes
+            >= self._maxmemory_if_enabled // _RETRAIN_GROWTH_DIVISOR
         )
 
     @property
@@ -368,42 +379,46 @@ class Compression:
         """Whether the pending work is worth waiting for. Retraining in a full cache isn't."""
         if self._is_packing_due:
             return True
-        if self._is_round_pending and (self._is_round_useful or self._is_last_resort):
+        if self._is_round_pending and (self._is_round_useful or self._would_evict_or_reject):
             return True
-        return (self._has_grown or self._is_last_resort) and self._is_training_pending
+        return (
+            self._has_grown_enough_to_retrain or self._would_evict_or_reject
+        ) and self._is_training_pending
 
     def _update_thresholds(self) -> None:
         """Set the thresholds that the core and the packer check."""
-        codec, limit_bytes = self.codec, self._limit_bytes
+        codec, limit_bytes = self.codec, self._maxmemory_if_enabled
         self._record_evictions()
         unpacked_count = self._maxmemory_bytes // _UNPACKED_BYTES_DIVISOR // VALUE_MAX_BYTES
         if self._is_active:
-            self._own_keyspace.packer.limit(0 if self._is_last_resort else unpacked_count)
+            self._own_keyspace.packer.set_unpacked_max(
+                0 if self._would_evict_or_reject else unpacked_count
+            )
         else:
-            self._own_keyspace.packer.limit(None)
+            self._own_keyspace.packer.set_unpacked_max(None)
         codec.compress_above_bytes = limit_bytes // 2 if limit_bytes else _UNLIMITED_BYTES
         if not self._maxmemory_bytes:
-            codec.thaw_below_bytes = _UNLIMITED_BYTES
+            codec.decompress_below_bytes = _UNLIMITED_BYTES
         elif not (self._is_full_cache and limit_bytes):
             # Leave the remaining memory to writes.
-            codec.thaw_below_bytes = self._data_bytes_with_headroom(_NEAR_LIMIT_DIVISOR)
+            codec.decompress_below_bytes = self._data_bytes_with_headroom(_NEAR_LIMIT_DIVISOR)
         else:
             # Hot keys must also thaw in a cache that stays at its limit.
-            slack_bytes = limit_bytes // _THAW_SLACK_DIVISOR
-            codec.thaw_below_bytes = limit_bytes - self._overhead_bytes + slack_bytes
+            slack_bytes = limit_bytes // _DECOMPRESS_OVERSHOOT_DIVISOR
+            codec.decompress_below_bytes = limit_bytes - self._overhead_bytes + slack_bytes
         if not self._is_active:
-            codec.raw_max_bytes = _UNLIMITED_BYTES
+            codec.uncompressed_written_max_bytes = _UNLIMITED_BYTES
         elif self._is_worth_waiting_for or not (self._is_near_limit and self._is_full_cache):
             # The data may reach the limit before the next tick, so the loop has to ask first.
-            codec.raw_max_bytes = -1
+            codec.uncompressed_written_max_bytes = -1
         elif limit_bytes and self._dictionary_content is not None and self._is_round_useful:
-            codec.raw_max_bytes = self._raw_max_bytes
+            codec.uncompressed_written_max_bytes = self._round_trigger_raw_bytes
         else:
-            codec.raw_max_bytes = _UNLIMITED_BYTES
+            codec.uncompressed_written_max_bytes = _UNLIMITED_BYTES
 
     def _record_evictions(self) -> None:
         count = self._own_keyspace.budget.evicted_count
-        if self._data_bytes < self._data_bytes_with_headroom(_NOT_FULL_DIVISOR):
+        if self._data_bytes < self._data_bytes_with_headroom(_NOT_FULL_FREE_MEMORY_DIVISOR):
             self._has_evicted = False
         elif count > self._evicted_count:
             self._has_evicted = True
@@ -412,7 +427,7 @@ class Compression:
     # --- the chore --------------------------------------------------------------------------------
 
     def _databases(self) -> list[Database]:
-        return [*self._keyspace.existing_databases(), *self._keyspace.staged_databases]
+        return [*self._keyspace.existing_databases(), *self._keyspace.import_staging_databases]
 
     @property
     def _can_train(self) -> bool:
@@ -437,13 +452,13 @@ class Compression:
                 # Unpacked values count as memory but can't be sampled, which would spoil a trial.
                 self._keyspace.packer.step(is_time_up)
             elif self._can_train:
-                self._training = self._training or self._train()
-                if next(self._training, True):
-                    self._training = None
+                self._training_steps = self._training_steps or self._train()
+                if next(self._training_steps, True):
+                    self._training_steps = None
             else:
-                self._round = self._round or self._run_round()
-                if next(self._round, True):
-                    self._round = None
+                self._compression_round_steps = self._compression_round_steps or self._run_round()
+                if next(self._compression_round_steps, True):
+                    self._compression_round_steps = None
             if is_time_up():
                 break
         # Compressed values move to other pages, and the space they leave must be returned in time.
@@ -457,27 +472,35 @@ class Compression:
     # --- rounds -----------------------------------------------------------------------------------
 
     @property
-    def _raw_max_bytes(self) -> int:
+    def _round_trigger_raw_bytes(self) -> int:
         if self._would_start_evicting:
-            return self._limit_bytes // _LAST_RESORT_DIVISOR
-        max_bytes = self._limit_bytes // _RAW_BYTES_DIVISOR
+            return self._maxmemory_if_enabled // _PRE_EVICTION_TRIGGER_DIVISOR
+        max_bytes = self._maxmemory_if_enabled // _ROUND_TRIGGER_RAW_DIVISOR
         if not self._is_near_limit:
             return max_bytes
-        written_bytes = self.codec.offered_bytes - self._settled_bytes
-        return min(max_bytes, self._limit_bytes // _THAWED_BYTES_DIVISOR + written_bytes)
+        written_bytes = self.codec.candidate_input_bytes - self._processed_input_bytes
+        return min(
+            max_bytes, self._maxmemory_if_enabled // _NEAR_LIMIT_TRIGGER_DIVISOR + written_bytes
+        )
 
     @property
     def _is_round_pending(self) -> bool:
         """Whether a round is running or due."""
-        if self._dictionary_content is None or not self._limit_bytes:
+        if self._dictionary_content is None or not self._maxmemory_if_enabled:
             return False
-        is_due = self._has_new_dictionary or self.codec.raw_bytes > self._raw_max_bytes
-        return is_due or self._round is not None
+        is_due = (
+            self._has_new_dictionary
+            or self.codec.uncompressed_written_bytes > self._round_trigger_raw_bytes
+        )
+        return is_due or self._compression_round_steps is not None
 
     def _run_round(self) -> Iterator[None]:
-        self.codec.raw_bytes, self._settled_bytes = 0, self.codec.offered_bytes
+        self.codec.uncompressed_written_bytes, self._processed_input_bytes = (
+            0,
+            self.codec.candidate_input_bytes,
+        )
         self.round_count += 1
-        freed_bytes, useful_bytes = 0, self._limit_bytes // _USEFUL_ROUND_DIVISOR
+        freed_bytes, useful_bytes = 0, self._maxmemory_if_enabled // _ROUND_SAVINGS_MIN_DIVISOR
         for database in self._databases():
             position = 0
             while True:
@@ -498,53 +521,56 @@ class Compression:
     @property
     def _is_training_pending(self) -> bool:
         """Whether a training is running or due."""
-        if self._training is not None:
+        if self._training_steps is not None:
             return True
         # Each dictionary is applied before the next is trained, so that old ones don't pile up.
         if self._has_new_dictionary or not self._is_memory_tight:
             return False
-        written_bytes = self.codec.offered_bytes - self._offered_at_training
+        written_bytes = self.codec.candidate_input_bytes - self._input_bytes_at_last_training
         return (
-            written_bytes >= self._retrain_interval * self._limit_bytes
+            written_bytes >= self._retrain_interval * self._maxmemory_if_enabled
             or self._has_ratio_worsened
-            or (self._has_grown and self._is_near_limit)
+            or (self._has_grown_enough_to_retrain and self._is_near_limit)
         )
 
     def _train(self) -> Iterator[None]:
-        samples, memory_bytes = yield from self._sample()
+        samples, memory_bytes = yield from self._collect_samples()
         sampled_at_bytes = self._data_bytes
         tests = samples[::_TEST_SAMPLE_STRIDE]
         del samples[::_TEST_SAMPLE_STRIDE]
         # A key can be drawn twice, and a dictionary that contains a test value only seems better.
         counts, tested = Counter(samples), set(tests)
         samples = [
-            each for each in samples if each not in tested or counts[each] > _COMMON_VALUE_THRESHOLD
+            each
+            for each in samples
+            if each not in tested or counts[each] > _COMMON_VALUE_DUPLICATES
         ]
         del counts
-        job = self._job = TrainingJob(samples, self._timer)
+        job = self._training_job = TrainingJob(samples, self._timer)
         del samples
         self._start_training_job(job)
         yield  # The training isn't resumed until the job is done.
         self.training_count += 1
         self.training_ns += job.spent_ns
         sizes = []
-        for content in (self._dictionary_content, job.content):
+        for content in (self._dictionary_content, job.dictionary_content):
             dictionary = None if content is None else Dictionary(content)
             sizes.append(0)
             for value in tests:
                 sizes[-1] += compressed_size(dictionary, value)
                 yield
-        self._adopt_if_better(
-            DictionaryTrial(sum(map(len, tests)), sizes[0], sizes[1], memory_bytes), job.content
+        self._adopt_dictionary_if_better(
+            DictionaryTrial(sum(map(len, tests)), sizes[0], sizes[1], memory_bytes),
+            job.dictionary_content,
         )
         # The data that has arrived since the sampling may be of another kind, so it's growth.
         self._min_data_bytes = min(self._min_data_bytes, sampled_at_bytes)
 
-    def _sample(self) -> Generator[None, None, tuple[list[bytes], float]]:
+    def _collect_samples(self) -> Generator[None, None, tuple[list[bytes], float]]:
         """Return random values, and the memory that the tested share of them stands for."""
         samples: list[bytes] = []
         self._sample_bytes = attempts = 0
-        target_bytes = max(_SAMPLE_MIN_BYTES, self._limit_bytes // _SAMPLE_BYTES_DIVISOR)
+        target_bytes = max(_SAMPLE_MIN_BYTES, self._maxmemory_if_enabled // _SAMPLE_BYTES_DIVISOR)
         target_bytes = min(target_bytes, _SAMPLE_MAX_BYTES)
         while self._sample_bytes < target_bytes and len(samples) < _SAMPLES_MAX:
             databases = self._databases()
@@ -581,7 +607,7 @@ class Compression:
             self._warn(f"Cannot train a dictionary for value compression: {failure!r}")
         self._chore.wake()
 
-    def _adopt_if_better(self, trial: DictionaryTrial, content: bytes | None) -> None:
+    def _adopt_dictionary_if_better(self, trial: DictionaryTrial, content: bytes | None) -> None:
         """Adopt the new dictionary if it is better.
 
         A trial never discards the current dictionary. `on_tick` does that once it saves too little.
@@ -589,30 +615,36 @@ class Compression:
         is_first = self._dictionary_content is None
         max_size_ratio = (
             _URGENT_DICTIONARY_SIZE_RATIO_MAX
-            if self._has_grown and self._is_near_limit
+            if self._has_grown_enough_to_retrain and self._is_near_limit
             else _NEW_DICTIONARY_SIZE_RATIO_MAX
         )
         is_better = is_first or (
-            trial.new_bytes <= max_size_ratio * trial.current_bytes
-            and self.codec.usage()[0] < _DICTIONARIES_MAX
+            trial.new_dictionary_result_bytes
+            <= max_size_ratio * trial.current_dictionary_result_bytes
+            and self.codec.usage_stats()[0] < _DICTIONARIES_MAX
         )
-        is_worthwhile = trial.gain >= max(_GAIN_MIN, 2 * DICTIONARY_BYTES / self._limit_bytes)
-        if is_better and is_worthwhile and self._adopt(content):
-            self._retrain_interval, self._is_round_useful = 0, is_first or self._has_grown
+        is_worthwhile = trial.memory_saving_fraction >= max(
+            _MEMORY_SAVING_FRACTION_MIN, 2 * DICTIONARY_MEMORY_BYTES / self._maxmemory_if_enabled
+        )
+        if is_better and is_worthwhile and self._adopt_dictionary(content):
+            self._retrain_interval, self._is_round_useful = (
+                0,
+                is_first or self._has_grown_enough_to_retrain,
+            )
         self._retrain_interval = min(
             max(_RETRAIN_INTERVAL_MIN, 2 * self._retrain_interval), _RETRAIN_INTERVAL_MAX
         )
-        self._offered_at_training = self.codec.offered_bytes
+        self._input_bytes_at_last_training = self.codec.candidate_input_bytes
         self._min_data_bytes, self._best_ratio, self._has_ratio_worsened = (
             self._data_bytes,
             1.0,
             False,
         )
 
-    def _adopt(self, content: bytes | None) -> bool:
-        if not self.codec.adopt(content):
+    def _adopt_dictionary(self, content: bytes | None) -> bool:
+        if not self.codec.set_dictionary(content):
             return False
-        self._dictionary_content, self._round = content, None
+        self._dictionary_content, self._compression_round_steps = content, None
         self._has_new_dictionary = content is not None
         self._best_ratio, self._has_ratio_worsened = 1.0, False
         return True

@@ -32,22 +32,22 @@ _FIELDS_PER_HDEL: Final = 512
 
 
 def _ignore_count(count: int) -> None:
-    """The default for `count_expired` and `count_field_index_growth`."""
+    """The default for `on_keys_expired` and `on_field_ttl_index_growth`."""
 
 
 class Database(Store):
     """One numbered database."""
 
     __slots__ = (
-        "count_expired",
-        "count_field_index_growth",
         "expired_field_count",
-        "garbage",
+        "extension_metadata",
+        "extension_scratch_data",
         "index",
-        "metadata",
+        "lazy_free",
+        "on_field_ttl_index_growth",
+        "on_keys_expired",
         "packer",
         "replica_volatile_keys",
-        "scratch",
         "volatile_hashes",
     )
 
@@ -70,37 +70,39 @@ class Database(Store):
         #: Tracks the unpacked collections.
         self.packer = CollectionPacker()
         #: Frees large objects in steps; None outside a node.
-        self.garbage: LazyFree | None = None
+        self.lazy_free: LazyFree | None = None
         self.limits = DEFAULT_COLLECTION_LIMITS
         #: Keys whose TTL was set by a client of a writable replica. The primary won't delete them,
         #: so the replica must. None on a primary.
         self.replica_volatile_keys: dict[bytes, None] | None = None
         self.expired_field_count = 0
         #: Extension metadata, which is replicated and persisted.
-        self.metadata: dict[bytes, ExtensionMetadata] = {}
+        self.extension_metadata: dict[bytes, ExtensionMetadata] = {}
         #: Data that extensions derive from the keys, such as indexes; local to this node.
-        self.scratch: dict[Any, Any] = {}
+        self.extension_scratch_data: dict[Any, Any] = {}
         #: The hashes that have fields with a TTL, and the next expiration time of each. May include
         #: hashes that no longer exist.
         self.volatile_hashes = VolatileHashIndex()
         #: Called with the number of keys that have expired.
-        self.count_expired: Callable[[int], None] = _ignore_count
+        self.on_keys_expired: Callable[[int], None] = _ignore_count
         #: Called with the number of bytes by which `volatile_hashes` has grown.
-        self.count_field_index_growth: Callable[[int], None] = _ignore_count
+        self.on_field_ttl_index_growth: Callable[[int], None] = _ignore_count
 
     # --- callbacks from Store ---------------------------------------------------------------------
 
     def _on_expired(self, key: bytes) -> None:
-        if not (self.is_replica or self.clock.is_paused):
+        if not (self.is_replica or self.clock.are_clients_paused):
             self.remove_expired(key)
 
-    def _on_opened(self, key: bytes) -> None:
-        self.packer.note(self, key)
+    def _on_value_unpacked(self, key: bytes) -> None:
+        self.packer.record_unpacked(self, key)
 
-    def _on_overflow(self, key: bytes) -> None:
-        self.packer.note(self, key, is_overflow=True)
+    def _on_decompressed_over_budget(self, key: bytes) -> None:
+        self.packer.record_unpacked(self, key, is_overflow=True)
         if self.packer.is_due and self.codec is not None:
-            self.codec.raw_max_bytes = -1  # Don't let the loop evict keys to make room for it.
+            self.codec.uncompressed_written_max_bytes = (
+                -1
+            )  # Don't let the loop evict keys to make room for it.
 
     def _on_event(self, key: bytes, kind: str, event: bytes) -> None:
         self.effects.record_event(self.index, key, kind, event)
@@ -116,60 +118,62 @@ class Database(Store):
     def _on_change(self, key: bytes, kind: str, event: bytes) -> None:
         self.effects.record_change(self.index, key, kind, event)
 
-    def _on_collection(self, key: bytes, value: Value) -> None:
+    def _on_collection_stored(self, key: bytes, value: Value) -> None:
         if type(value) is not bytearray:
-            self.packer.note(self, key)
+            self.packer.record_unpacked(self, key)
         self.track_field_expiry(key, value)
 
     def track_field_expiry(self, key: bytes, value: Value) -> None:
         """Register a hash for active expiry of its fields."""
         if type(value) is HashValue and (next_ms := value.maybe_next_expiry_ms()) is not None:
-            self.note_field_end(key, next_ms)
+            self.schedule_field_expiry(key, next_ms)
 
-    def note_field_end(self, key: bytes, at_ms: int) -> None:
+    def schedule_field_expiry(self, key: bytes, at_ms: int) -> None:
         """Schedule the expiry of a hash's fields for this time."""
         if size_bytes := self.volatile_hashes.schedule(key, at_ms):
-            self.count_field_index_growth(size_bytes)
+            self.on_field_ttl_index_growth(size_bytes)
 
     def has_volatile_fields(self, key: bytes) -> bool:
         """Return whether the key holds a hash that has fields with a TTL."""
-        value = self.stored(key)
+        value = self.get_even_if_expired(key)
         return type(value) is HashValue and value.has_expiry
 
-    def may_expire(self) -> bool:
+    def may_delete_expired(self) -> bool:
         """Return whether this node decides when expired keys and hash fields are deleted."""
         clock = self.clock
-        return not (self.is_replica or clock.is_replaying or clock.is_paused or clock.is_loading)
+        return not (
+            self.is_replica or clock.is_replaying or clock.are_clients_paused or clock.is_loading
+        )
 
     def expire_fields(self, key: bytes) -> bool:
         """Delete a hash's expired fields. Return False if this node may not delete them."""
-        if not self.may_expire():
+        if not self.may_delete_expired():
             return False
         self.remove_expired_fields(key)
         return True
 
     def remove_expired_fields(self, key: bytes, limit: int = 1 << 62) -> None:
         """Delete up to `limit` expired fields of a hash, and the hash if it becomes empty."""
-        value = self.for_write(key)
+        value = self.get_for_write(key)
         expired_fields = (
-            value.take_dead(self.clock.now_ms, limit) if type(value) is HashValue else []
+            value.pop_expired_fields(self.clock.now_ms, limit) if type(value) is HashValue else []
         )
         if not expired_fields:
             return
         self.expired_field_count += len(expired_fields)
         effects = self.effects
-        if effects.observed:
+        if effects.has_consumers:
             for start in range(0, len(expired_fields), _FIELDS_PER_HDEL):
                 chunk = expired_fields[start : start + _FIELDS_PER_HDEL]
                 effects.propagate_before(self.index, (b"HDEL", key, *chunk))
             effects.record_change(self.index, key, "h", b"hexpired")
-            if effects.wants_fields:
-                effects.name_fields(expired_fields)
+            if effects.wants_hash_fields:
+                effects.attach_hash_fields(expired_fields)
         if value:
-            self.remeasure(key)
+            self.update_collection_size(key)
             return
         self.delete(key)
-        if effects.observed:
+        if effects.has_consumers:
             effects.record_change(self.index, key, "g", b"del")
 
     def _type_name(self, value: Value) -> bytes:
@@ -178,7 +182,7 @@ class Database(Store):
     def _measure_value(self, value: Value) -> int:
         return value_size(value)
 
-    def _packed(self, value: Value) -> bytes | None:
+    def _serialize_extension_value(self, value: Value) -> bytes | None:
         return value.packed() if isinstance(value, PackedValue) else None
 
     # --- keys ------------------------------------------------------------------------------------
@@ -187,7 +191,7 @@ class Database(Store):
         """Return the encoding that OBJECT ENCODING reports."""
         return encoding_name(value)
 
-    def pass_key(
+    def rename_move_or_copy_key(
         self, old: bytes, target: "Database", new: bytes, operation: str, garbage: LazyFree | None
     ) -> bool:
         """Rename, move or copy an existing key along with its TTL, depending on `operation`.
@@ -195,14 +199,18 @@ class Database(Store):
         If the target key exists, its old value is passed to `garbage`. If `garbage` is None, return
         False instead of replacing the key.
         """
-        replaced = target.for_write(new)
+        replaced = target.get_for_write(new)
         if replaced is not None:
             if garbage is None:
                 return False
             garbage.free_later(replaced)
         if operation != "copy":
-            self.preserve_key(old)  # The value may be modified under its new name.
-        value, expiry, is_copy = self.stored(old), self.expiry(old), operation == "copy"
+            self.save_key_before_change(old)  # The value may be modified under its new name.
+        value, expiry, is_copy = (
+            self.get_even_if_expired(old),
+            self.expiry(old),
+            operation == "copy",
+        )
         must_stay_compressed = self._must_stay_compressed(old)
         if is_copy:
             value = copy_value(value)
@@ -212,21 +220,23 @@ class Database(Store):
         target.delete(new)
         target.set(new, value)
         if must_stay_compressed:
-            target._on_overflow(new)
+            target._on_decompressed_over_budget(new)
         if expiry is not None:
             target.expire_at(new, expiry)
         if not is_copy:
-            self.changed(old, "g", f"{operation}_from".encode(), 0)
-        target.changed(new, "g", f"{operation}_to".encode())
+            self.record_change(old, "g", f"{operation}_from".encode(), 0)
+        target.record_change(new, "g", f"{operation}_to".encode())
         return True
 
     def _must_stay_compressed(self, key: bytes) -> bool:
         """Return whether a value is compressed or about to be, and there is no room to thaw it."""
-        if self.codec is None or self.budget.used_bytes < self.codec.thaw_below_bytes:
+        if self.codec is None or self.budget.used_bytes < self.codec.decompress_below_bytes:
             return False
-        return bool(self.saved_bytes(key)) or self.packer.is_overflow(self, key)
+        return bool(self.saved_bytes(key)) or self.packer.awaits_recompression(self, key)
 
-    def memory_of(self, key: bytes, value: Value, samples: int = DEFAULT_SAMPLE_COUNT) -> int:
+    def estimate_key_bytes(
+        self, key: bytes, value: Value, samples: int = DEFAULT_SAMPLE_COUNT
+    ) -> int:
         """Estimate the size of a key and its unpacked value from `samples` elements."""
         if type(value) is bytes or self.saved_bytes(key):
             return self.entry_bytes(key)
@@ -239,20 +249,22 @@ class Database(Store):
     def is_unexpired(self, key: bytes) -> bool:
         """Return whether `key` exists and hasn't expired, without deleting it if it has."""
         expire_at_ms = self.expiry(key)
-        return self.holds(key) and (expire_at_ms is None or expire_at_ms >= self.clock.now_ms)
+        return self.contains_even_if_expired(key) and (
+            expire_at_ms is None or expire_at_ms >= self.clock.now_ms
+        )
 
-    def overwrite(self, key: bytes, value: Value) -> None:
+    def overwrite_keeping_ttl(self, key: bytes, value: Value) -> None:
         """Set a value, preserving the TTL of an existing key (SET with KEEPTTL)."""
-        if self.for_write(key) is not None and self.effects.wants_misses:
+        if self.get_for_write(key) is not None and self.effects.wants_misses:
             self._on_overwriting(key, value)
-        self.put(key, value)
+        self.set_keeping_ttl(key, value)
 
     def set_many(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Call `set` and `changed` for each of the given strings."""
+        """Call `set` and `record_change` for each of the given strings."""
         for key, value in zip(keys, values, strict=True):
             self.lookup_no_touch(key)  # Report an expired key before replacing it.
             self.set(key, value)
-            self.changed(key, "$", b"set")
+            self.record_change(key, "$", b"set")
 
     def expire_at(self, key: bytes, at_ms: int) -> None:
         """Set the expiration time of an existing key on behalf of a command."""
@@ -263,10 +275,10 @@ class Database(Store):
     def remove_expired(self, key: bytes) -> None:
         """Delete an expired key, and propagate a `DEL` before the running command."""
         values = self.remove_many([key])
-        if values and self.garbage is not None:
-            self.garbage.free_many(values)
+        if values and self.lazy_free is not None:
+            self.lazy_free.free_many(values)
         self.effects.record_removal(self.index, key, "x", b"expired")
-        self.count_expired(1)
+        self.on_keys_expired(1)
 
     # --- the whole database ----------------------------------------------------------------------
 
@@ -294,10 +306,12 @@ class Database(Store):
         """Delete all keys and return them, so that the caller can free them."""
         if self.replica_volatile_keys:
             self.replica_volatile_keys.clear()
-        if self.garbage is not None and (self.metadata or self.volatile_hashes.used_bytes):
-            self.garbage.enqueue_object([self.metadata, self.volatile_hashes])
+        if self.lazy_free is not None and (
+            self.extension_metadata or self.volatile_hashes.used_bytes
+        ):
+            self.lazy_free.enqueue_object([self.extension_metadata, self.volatile_hashes])
         self.volatile_hashes = VolatileHashIndex()
-        self.metadata = {}
+        self.extension_metadata = {}
         return self.take_slots()
 
     def take_slots(self, slots: list[int] | None = None) -> RemovedKeys:
@@ -306,22 +320,25 @@ class Database(Store):
         Return the removed keys, except any that a snapshot has taken over.
         """
         if self.saver is not None:
-            self.saver.on_removing(slots)
+            self.saver.on_emptying_slots(slots)
         return super().take_slots(slots)
 
     def adopt_slot(self, slot: int, other: Store) -> None:
         """Move a slot's keys here from another database. The slot must be empty here."""
         if other.saver is not None:
-            other.saver.on_moving(slot, self)
+            other.saver.on_moving_slot(slot, self)
         super().adopt_slot(slot, other)
 
-    def exchange(self, other: Store) -> None:
+    def swap_keys_with(self, other: Store) -> None:
         """Exchange the keys of two databases."""
         assert isinstance(other, Database)
         super().exchange(other)
         self.volatile_hashes, other.volatile_hashes = other.volatile_hashes, self.volatile_hashes
-        self.metadata, other.metadata = other.metadata, self.metadata
+        self.extension_metadata, other.extension_metadata = (
+            other.extension_metadata,
+            self.extension_metadata,
+        )
         self.saver, other.saver = other.saver, self.saver
         for each in (self, other):
             if each.saver is not None:
-                each.saver.on_exchanged(each)
+                each.saver.on_stores_swapped(each)

@@ -8,7 +8,7 @@ node also takes part in rounds that other nodes started.
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from ..core import PageStats, mark_pages, page_stats, release_page
+from ..core import PageStats, mark_pages_for_defrag, page_stats, release_page
 from .chores import CHORE_STEP_MAX_NS, Chores
 from .database import Database
 from .keyspace import Keyspace
@@ -21,16 +21,16 @@ _MIN_RECLAIM_BYTES: Final = 512 * 1024
 _URGENT_DEFRAG_DIVISOR: Final = 32
 #: In that case, eviction waits for one step per this many newly unused bytes, up to a maximum
 #: number of steps.
-_BYTES_PER_STEP: Final = 128 * 1024
+_UNUSED_BYTES_PER_CATCH_UP_STEP: Final = 128 * 1024
 _CATCH_UP_STEPS_MAX: Final = 4
 #: Return empty pages to the OS after this delay, but keep a few for future writes.
 _EMPTY_PAGE_RELEASE_DELAY_MS: Final = 1000
 _EMPTY_PAGES_KEPT_BYTES: Final = 512 * 1024
 #: Data that was in use during a round stays in its marked page. Retry it after this delay.
-_RETRY_MS: Final = 3000
+_MARKED_PAGE_RETRY_MS: Final = 3000
 #: Amount of work between timer checks: about 50 microseconds for either kind of work.
 _MARK_BATCH_PAGES: Final = 1024
-_MOVE_BATCH_WORK: Final = 8192
+_WORK_PER_MOVE_BATCH: Final = 8192
 
 
 class Defrag:
@@ -40,127 +40,136 @@ class Defrag:
         self._keyspace = keyspace
         self._loading_keyspace: Keyspace | None = None
         self._clock, self._timer = keyspace.clock, timer
-        self._round: Iterator[None] | None = None
-        #: `PageStats.marks` at the start of the last pass over the keys, and the time that pass
-        #: ended.
-        self._marks = page_stats().marks
-        self._ended_ms = self._clock.monotonic_ms
+        self._round_steps: Iterator[None] | None = None
+        #: `PageStats.marked_page_count` at the start of the last pass over the keys, and the time
+        #: that pass ended.
+        self._marked_pages_at_last_pass = page_stats().marked_page_count
+        self._last_pass_ended_ms = self._clock.monotonic_ms
         #: The last time that there were only a few empty pages.
         self._few_empty_pages_at_ms = self._clock.monotonic_ms
-        #: `PageStats.unused` after the last `catch_up`.
+        #: `PageStats.unused_bytes` after the last `catch_up`.
         self._unused_bytes = 0
         self._is_only_node_in_process = False
         #: The number of chunks that this node has moved.
-        self.moves = 0
+        self.moved_chunk_count = 0
         self._chore = chores.add("defrag", self._step, self._backlog, high_backlog=1)
 
     @property
     def is_running(self) -> bool:
         """Whether a round is in progress."""
-        return self._round is not None
+        return self._round_steps is not None
 
     def count_all_pages_as_own(self) -> None:
         """Count all pages toward this node's limit, as it's the only node in the process."""
         self._is_only_node_in_process = True
 
-    def follow(self, keyspace: Keyspace | None) -> None:
+    def set_loading_keyspace(self, keyspace: Keyspace | None) -> None:
         """Also move the data of a keyspace that is being loaded aside, or stop doing so."""
         self._loading_keyspace = keyspace
 
     def reset_counts(self) -> None:
         """Reset the statistics, for CONFIG RESETSTAT."""
-        self.moves = 0
+        self.moved_chunk_count = 0
 
-    def apply_limit(self, limit_bytes: int, *, counts_pages: bool) -> int:
+    def apply_maxmemory(self, limit_bytes: int, *, counts_pages: bool) -> int:
         """Adapt to `maxmemory`, and return the wasted page space that counts toward it.
 
         A small limit counts bytes rather than pages, because it has too few pages to share among
         all size classes. Its writers still wait for defragmentation if the pages are all its own.
         """
         use, budget = page_stats(), self._keyspace.budget
-        allowed = max(3 * _MIN_RECLAIM_BYTES, (limit_bytes or use.held) // _URGENT_DEFRAG_DIVISOR)
-        self._chore.high_backlog = allowed
+        allowed = max(
+            3 * _MIN_RECLAIM_BYTES, (limit_bytes or use.used_page_bytes) // _URGENT_DEFRAG_DIVISOR
+        )
+        self._chore.backlog_for_max_share = allowed
         is_urgent = counts_pages or (self._is_only_node_in_process and limit_bytes > 0)
-        budget.unused_max_bytes = use.wasted + allowed if is_urgent else 1 << 62
-        return use.wasted if counts_pages and self._is_only_node_in_process else 0
+        budget.fragmentation_limit_bytes = (
+            use.unreclaimable_bytes + allowed if is_urgent else 1 << 62
+        )
+        return use.unreclaimable_bytes if counts_pages and self._is_only_node_in_process else 0
 
     def catch_up(self) -> None:
         """Run a few steps if the chore is too far behind. Call this before evicting."""
         if not self._keyspace.budget.is_fragmented:
             return
         # Large values fragment memory quickly, so scale the work to keep up with them.
-        grown_bytes = page_stats().unused - self._unused_bytes
-        steps = max(1, min(grown_bytes // _BYTES_PER_STEP, _CATCH_UP_STEPS_MAX))
+        grown_bytes = page_stats().unused_bytes - self._unused_bytes
+        steps = max(1, min(grown_bytes // _UNUSED_BYTES_PER_CATCH_UP_STEP, _CATCH_UP_STEPS_MAX))
         self._reclaim_until(self._timer() + steps * CHORE_STEP_MAX_NS)
-        self._unused_bytes = page_stats().unused
+        self._unused_bytes = page_stats().unused_bytes
 
     def _reclaim_until(self, deadline_ns: int) -> None:
         budget, timer = self._keyspace.budget, self._timer
-        while page_stats().spare > _EMPTY_PAGES_KEPT_BYTES:
+        while page_stats().empty_page_bytes > _EMPTY_PAGES_KEPT_BYTES:
             release_page()
             if not budget.is_fragmented or timer() >= deadline_ns:
                 return
         if self._step(lambda: timer() >= deadline_ns):
             self._chore.wake()
-        elif (use := page_stats()).spare <= _EMPTY_PAGES_KEPT_BYTES:
+        elif (use := page_stats()).empty_page_bytes <= _EMPTY_PAGES_KEPT_BYTES:
             # This node can't reclaim the rest. Raise the threshold so that commands don't keep
             # triggering more attempts.
-            budget.unused_max_bytes = max(budget.unused_max_bytes, use.unused + _MIN_RECLAIM_BYTES)
+            budget.fragmentation_limit_bytes = max(
+                budget.fragmentation_limit_bytes, use.unused_bytes + _MIN_RECLAIM_BYTES
+            )
 
     def _backlog(self) -> int:
         """Return the number of bytes that can be freed now."""
         use = page_stats()
-        is_due = self._round is not None or self._is_due(use)
-        return self._releasable_empty_bytes(use) + (use.reclaimable + use.marked if is_due else 0)
+        is_due = self._round_steps is not None or self._is_round_due(use)
+        return self._releasable_empty_bytes(use) + (
+            use.reclaimable_bytes + use.marked_for_defrag_bytes if is_due else 0
+        )
 
-    def _is_due(self, use: PageStats) -> bool:
-        threshold_bytes = max(_MIN_RECLAIM_BYTES, use.held // _MIN_RECLAIM_DIVISOR)
-        may_retry = self._clock.monotonic_ms >= self._ended_ms + _RETRY_MS
-        return use.reclaimable >= threshold_bytes or (
-            use.marked >= threshold_bytes and (use.marks != self._marks or may_retry)
+    def _is_round_due(self, use: PageStats) -> bool:
+        threshold_bytes = max(_MIN_RECLAIM_BYTES, use.used_page_bytes // _MIN_RECLAIM_DIVISOR)
+        may_retry = self._clock.monotonic_ms >= self._last_pass_ended_ms + _MARKED_PAGE_RETRY_MS
+        return use.reclaimable_bytes >= threshold_bytes or (
+            use.marked_for_defrag_bytes >= threshold_bytes
+            and (use.marked_page_count != self._marked_pages_at_last_pass or may_retry)
         )
 
     def _releasable_empty_bytes(self, use: PageStats) -> int:
-        if use.spare <= _EMPTY_PAGES_KEPT_BYTES:
+        if use.empty_page_bytes <= _EMPTY_PAGES_KEPT_BYTES:
             self._few_empty_pages_at_ms = self._clock.monotonic_ms
         is_old = (
             self._clock.monotonic_ms >= self._few_empty_pages_at_ms + _EMPTY_PAGE_RELEASE_DELAY_MS
         )
-        return use.spare - _EMPTY_PAGES_KEPT_BYTES if is_old else 0
+        return use.empty_page_bytes - _EMPTY_PAGES_KEPT_BYTES if is_old else 0
 
     def _step(self, is_time_up: Callable[[], bool]) -> bool:
         while self._releasable_empty_bytes(page_stats()) and release_page():
             if is_time_up():
                 return True
-        if self._round is None:
-            if not self._is_due(page_stats()):
+        if self._round_steps is None:
+            if not self._is_round_due(page_stats()):
                 return False
-            self._round = self._run_round()
-        for _ in self._round:
+            self._round_steps = self._run_round()
+        for _ in self._round_steps:
             if is_time_up():
                 return True
-        self._round = None
-        return self._is_due(page_stats())
+        self._round_steps = None
+        return self._is_round_due(page_stats())
 
     def _run_round(self) -> Iterator[None]:
         start = 0
-        while start := mark_pages(start, _MARK_BATCH_PAGES):
+        while start := mark_pages_for_defrag(start, _MARK_BATCH_PAGES):
             yield
-        self._marks = page_stats().marks
+        self._marked_pages_at_last_pass = page_stats().marked_page_count
         aside = (
             () if self._loading_keyspace is None else self._loading_keyspace.existing_databases()
         )
         for database in (
             *self._keyspace.existing_databases(),
-            *self._keyspace.staged_databases,
+            *self._keyspace.import_staging_databases,
             *aside,
         ):
             while self._move_batch(database):
                 yield
-        self._ended_ms = self._clock.monotonic_ms
+        self._last_pass_ended_ms = self._clock.monotonic_ms
 
     def _move_batch(self, database: Database) -> bool:
-        before = page_stats().moves
-        has_more = database.defrag_some(_MOVE_BATCH_WORK)
-        self.moves += page_stats().moves - before
+        before = page_stats().moved_chunk_count
+        has_more = database.defrag_some(_WORK_PER_MOVE_BATCH)
+        self.moved_chunk_count += page_stats().moved_chunk_count - before
         return has_more

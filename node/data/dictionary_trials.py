@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from attrs import frozen
 
-from ..core.store.dictionaries import HEADER_BYTES, Dictionary, is_worthwhile, train
+from ..core.store.dictionaries import HEADER_BYTES, Dictionary, is_compression_worthwhile, train
 
 
 class TrainingJob:
@@ -17,14 +17,14 @@ class TrainingJob:
     def __init__(self, samples: list[bytes], timer: Callable[[], int]) -> None:
         self._samples, self._timer = samples, timer
         self.spent_ns = 0
-        self.content: bytes | None = None
+        self.dictionary_content: bytes | None = None
         self.is_done = False
 
     def run(self) -> None:
         """Train a dictionary, and free the samples."""
         started_ns = self._timer()
         try:
-            self.content = train(self._samples) or self.content
+            self.dictionary_content = train(self._samples) or self.dictionary_content
             self.spent_ns = self._timer() - started_ns
         finally:
             self._samples, self.is_done = [], True
@@ -35,20 +35,20 @@ class DictionaryTrial:
     """The total size of some test values: raw, with the current dictionary, and with a new one."""
 
     raw_bytes: int
-    current_bytes: int
-    new_bytes: int
+    current_dictionary_result_bytes: int
+    new_dictionary_result_bytes: int
     #: The node's memory for as many keys as it took to find these values.
-    memory_bytes: float
+    sampled_keys_memory_bytes: float
 
     @property
-    def gain(self) -> float:
+    def memory_saving_fraction(self) -> float:
         """The fraction of the memory that the new dictionary saves, compared with none."""
-        return (self.raw_bytes - self.new_bytes) / self.memory_bytes
+        return (self.raw_bytes - self.new_dictionary_result_bytes) / self.sampled_keys_memory_bytes
 
 
 def compressed_size(dictionary: Dictionary | None, value: bytes) -> int:
     """Return the number of bytes in which a store would keep a value."""
     block = None if dictionary is None else dictionary.compress(value)
-    if block is None or not is_worthwhile(len(value), len(block)):
+    if block is None or not is_compression_worthwhile(len(value), len(block)):
         return len(value)
     return HEADER_BYTES + len(block)

@@ -6,11 +6,11 @@ propagate in its place (`propagate_instead`). After each command, the gate colle
 into an `EffectBatch` and passes it to the consumers in a fixed order: replication and the AOF,
 keyspace notifications, client tracking and WATCH, and blocked clients.
 
-If there are no consumers (`observed` is false), only the number of changes is recorded, so a simple
-cache pays for just one check. If all consumers only forward commands, requests that are propagated
-unchanged are encoded once and forwarded without creating a batch (`settle`, `propagate`). Consumers
-that only need a few keys mark the slots of those keys, so that writes to other slots don't slow
-down.
+If there are no consumers (`has_consumers` is false), only the number of changes is recorded, so a
+simple cache pays for just one check. If all consumers only forward commands, requests that are
+propagated unchanged are encoded once and forwarded without creating a batch
+(`finish_command_and_deliver`, `propagate_encoded`). Consumers that only need a few keys mark the
+slots of those keys, so that writes to other slots don't slow down.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -43,13 +43,13 @@ class PropagatedCommand:
 
     database: int
     args: Sequence[bytes]
-    audience: int = PropagationTarget.ALL.value
+    propagation_target: int = PropagationTarget.ALL.value
 
 
 class KeyEvent(NamedTuple):
     """One keyspace event: `kind` is its class in `notify-keyspace-events`."""
 
-    kind: str
+    event_class: str
     name: bytes
     key: bytes
     database: int
@@ -58,18 +58,18 @@ class KeyEvent(NamedTuple):
 
 
 #: The contents of a `KeyEvent`.
-_Event = tuple[str, bytes, bytes, int, Sequence[bytes]]
+_KeyEventTuple = tuple[str, bytes, bytes, int, Sequence[bytes]]
 
 
 class EffectBatch:
     """The effects of one command, or of one transaction or script."""
 
-    __slots__ = ("_events", "commands", "flushed", "is_atomic", "touched")
+    __slots__ = ("_events", "commands", "flushed_databases", "is_atomic", "touched_keys")
 
     def __init__(
         self,
         commands: tuple[PropagatedCommand, ...],
-        events: Sequence[_Event],
+        events: Sequence[_KeyEventTuple],
         touched: tuple[tuple[int, bytes], ...],
         flushed: tuple[int, ...],
         *,
@@ -80,9 +80,9 @@ class EffectBatch:
         self.is_atomic = is_one
         self._events = events
         #: The changed keys, without duplicates, in the order they were first changed.
-        self.touched = touched
+        self.touched_keys = touched
         #: Databases that were flushed or swapped as a whole; -1 means all of them.
-        self.flushed = flushed
+        self.flushed_databases = flushed
 
     @property
     def events(self) -> tuple[KeyEvent, ...]:
@@ -94,14 +94,15 @@ class ConsumerInterest(NamedTuple):
     """Which effects a consumer needs."""
 
     #: Whether the consumer needs events and changed keys, rather than only a batch's commands.
-    events: bool = True
+    wants_events: bool = True
     #: Events of `OPT_IN_EVENT_CLASSES`.
-    misses: bool = False
+    wants_opt_in_events: bool = False
     #: The names of changed hash fields.
-    fields: bool = False
-    #: Whether the consumer has marked all the keys that it needs, via `Effects.mark` or
-    #: `Effects.mark_prefixes`. If so, it might not be notified about other keys.
-    marked_slots: bool = False
+    wants_hash_fields: bool = False
+    #: Whether the consumer has marked all the keys that it needs, via
+    #: `Effects.adjust_slot_watch_count` or `Effects.watch_prefixes`. If so, it might not be
+    #: notified about other keys.
+    wants_only_watched_keys: bool = False
     #: A callback that receives the database and the encoded bytes of independent commands that are
     #: propagated unchanged, which avoids creating batches. Only for consumers without events.
     on_encoded_commands: Callable[[int, bytes], None] | None = None
@@ -118,8 +119,8 @@ class EffectConsumer(Protocol):
         """Process a batch. Must not raise, and must not run commands."""
 
 
-def _ignore(database: int, key: bytes) -> None:
-    """The default for `on_missed_delete`."""
+def _ignore_missed_delete(database: int, key: bytes) -> None:
+    """The default for `on_delete_of_missing_key`."""
 
 
 class Effects(EffectsBase):
@@ -128,34 +129,34 @@ class Effects(EffectsBase):
     __slots__ = (
         "_commands",
         "_events",
-        "_flushed",
-        "_marked_slots",
+        "_flushed_databases",
         "_replacement_commands",
         "_stream_consumers",
+        "_watch_counts_by_slot",
         "consumers",
-        "on_missed_delete",
-        "on_touch",
-        "stream_offset",
-        "wants_fields",
+        "on_delete_of_missing_key",
+        "on_key_changed",
+        "replication_offset",
+        "wants_hash_fields",
     )
 
     def __init__(self) -> None:
         super().__init__()
         #: Called for each key at the moment of its change (client tracking).
-        self.on_touch: Callable[[bytes], None] | None = None
+        self.on_key_changed: Callable[[bytes], None] | None = None
         #: Called if a client deletes a key that doesn't exist (leases).
-        self.on_missed_delete: Callable[[int, bytes], None] = _ignore
+        self.on_delete_of_missing_key: Callable[[int, bytes], None] = _ignore_missed_delete
         #: The replication offset, which the replication code keeps up to date.
-        self.stream_offset = 0
+        self.replication_offset = 0
         #: Whether any consumer needs the names of changed hash fields.
-        self.wants_fields = False
+        self.wants_hash_fields = False
         self.consumers: list[EffectConsumer] = []
         self._commands: list[PropagatedCommand] = []
-        self._events: list[_Event] = []
-        self._flushed: list[int] = []
+        self._events: list[_KeyEventTuple] = []
+        self._flushed_databases: list[int] = []
         self._replacement_commands: list[PropagatedCommand] | None = None
         #: The number of marks on each marked slot.
-        self._marked_slots: dict[int, int] = {}
+        self._watch_counts_by_slot: dict[int, int] = {}
         #: The `on_encoded_commands` callbacks of the consumers that provide one.
         self._stream_consumers: tuple[Callable[[int, bytes], None], ...] = ()
 
@@ -176,18 +177,18 @@ class Effects(EffectsBase):
             self.consumers.remove(consumer)
             self._combine_interests()
 
-    def mark(self, slot: int, more: int) -> None:
+    def adjust_slot_watch_count(self, slot: int, more: int) -> None:
         """Add `more` marks to a slot, or remove one (-1). Changes in marked slots are reported."""
         super().mark(slot, more)
-        if count := self._marked_slots.pop(slot, 0) + more:
-            self._marked_slots[slot] = count
+        if count := self._watch_counts_by_slot.pop(slot, 0) + more:
+            self._watch_counts_by_slot[slot] = count
 
-    def mark_prefixes(self, prefixes: Iterable[bytes], *, with_values: bool) -> None:
+    def watch_prefixes(self, prefixes: Iterable[bytes], *, with_values: bool) -> None:
         """Record changes to keys with these prefixes, replacing any previous prefixes.
 
         If `with_values` is true, also record changes to keys whose type is defined by an extension.
         """
-        self.prefixes, self.marks_extension_values = tuple(prefixes), with_values
+        self.watched_prefixes, self.watches_extension_values = tuple(prefixes), with_values
 
     def _combine_interests(self) -> None:
         """Combine the interests of all consumers to determine what must be recorded."""
@@ -196,63 +197,66 @@ class Effects(EffectsBase):
         stream_consumers: tuple[Callable[[int, bytes], None], ...] = ()
         for consumer in self.consumers:
             interest = consumer.interest
-            events |= interest.events
-            misses |= interest.misses
-            fields |= interest.fields
-            if interest.marked_slots:
+            events |= interest.wants_events
+            misses |= interest.wants_opt_in_events
+            fields |= interest.wants_hash_fields
+            if interest.wants_only_watched_keys:
                 continue
             if interest.on_encoded_commands is None:
                 wants_all = True
             else:
                 stream_consumers += (interest.on_encoded_commands,)
-        self.observed = bool(self.consumers)
-        self.wants_events, self.wants_misses, self.wants_fields = events, misses, fields
-        self.wants_all, self._stream_consumers = wants_all, stream_consumers
+        self.has_consumers = bool(self.consumers)
+        self.wants_events, self.wants_misses, self.wants_hash_fields = events, misses, fields
+        self.wants_full_effects, self._stream_consumers = wants_all, stream_consumers
         self.has_stream_consumers = wants_all or bool(stream_consumers)
 
     def record_change(self, database: int, key: bytes, kind: str, event: bytes) -> None:
         """Record a changed key (called by `Database.changed` while there are consumers)."""
         if not self.wants_events:
             return
-        self.pending = True
-        self.touched[(database, key)] = None
-        if self.on_touch is not None:
-            self.on_touch(key)
+        self.has_pending_effects = True
+        self.touched_keys[(database, key)] = None
+        if self.on_key_changed is not None:
+            self.on_key_changed(key)
         if event:
             self._events.append((kind, event, key, database, ()))
 
     def record_event(self, database: int, key: bytes, kind: str, event: bytes) -> None:
         """Record an event that didn't change a value."""
         if self.wants_misses or (self.wants_events and kind not in OPT_IN_EVENT_CLASSES):
-            self.pending = True
+            self.has_pending_effects = True
             self._events.append((kind, event, key, database, ()))
 
-    def name_fields(self, fields: Sequence[bytes]) -> None:
-        """Attach field names to the last hash event. Only call this if `wants_fields` is set."""
+    def attach_hash_fields(self, fields: Sequence[bytes]) -> None:
+        """Attach field names to the last hash event.
+
+        Only call this if `wants_hash_fields` is set.
+        """
         index = max(index for index, event in enumerate(self._events) if event[0] == "h")
         self._events[index] = (*self._events[index][:-1], tuple(fields))
 
     def record_flush(self, database: int) -> None:
         """Record that a whole database was flushed or swapped."""
-        if self.observed:
-            self.pending = True
-            self._flushed.append(database)
+        if self.has_consumers:
+            self.has_pending_effects = True
+            self._flushed_databases.append(database)
 
     def propagate_instead(self, database: int, *commands: Sequence[bytes]) -> None:
         """Propagate zero or more commands instead of the request."""
-        if self.observed:
-            self.pending = True
+        if self.has_consumers:
+            self.has_pending_effects = True
             if self._replacement_commands is None:
                 self._replacement_commands = []
-            audience = self.audience
+            audience = self.propagation_target
             self._replacement_commands.extend(
                 PropagatedCommand(database, args, audience) for args in commands
             )
 
     def propagate_before(self, database: int, args: Sequence[bytes]) -> None:
         """Propagate a command before those of the running command (lazy expiry, eviction)."""
-        if self.observed:
-            self.pending = True
+        if self.has_consumers:
+            self.has_pending_effects = True
             self._commands.append(PropagatedCommand(database, args))
 
     def record_removal(self, database: int, key: bytes, kind: str, event: bytes) -> None:
@@ -262,26 +266,31 @@ class Effects(EffectsBase):
 
     def report_removals(self, database: int, keys: list[bytes], kind: str, event: bytes) -> None:
         """Record and deliver the removal of many keys. Call this between commands."""
-        marked, others = self._split_marked(keys)
-        if others and self.observed:
-            self.propagate(
+        marked, others = self._split_watched_keys(keys)
+        if others and self.has_consumers:
+            self.propagate_encoded(
                 database, b"".join([_DEL_COMMAND_TEMPLATE % (len(key), key) for key in others])
             )
         for key in marked:
             self.record_removal(database, key, kind, event)
         self.deliver(is_one=False)
 
-    def _split_marked(self, keys: list[bytes]) -> tuple[list[bytes], list[bytes]]:
+    def _split_watched_keys(self, keys: list[bytes]) -> tuple[list[bytes], list[bytes]]:
         """Split keys into two lists: keys that need a batch, and keys that only need a DEL.
 
         The core writes unmarked keys without recording events, so removing them must be just as
         fast.
         """
-        if self.pending or self.wants_all or self.depth or self.marks_extension_values:
+        if (
+            self.has_pending_effects
+            or self.wants_full_effects
+            or self.nesting_depth
+            or self.watches_extension_values
+        ):
             return keys, []
         if not (self.wants_events and keys):
             return [], keys
-        slots, prefixes = self._marked_slots, self.prefixes
+        slots, prefixes = self._watch_counts_by_slot, self.watched_prefixes
         key_slots = slots_of(keys)
         if not prefixes and slots.keys().isdisjoint(key_slots):
             return [], keys
@@ -299,24 +308,26 @@ class Effects(EffectsBase):
         if replacements is not None:
             self._commands.extend(replacements)
         elif args and self.dirty != dirty_before:
-            self.pending = True
-            self._commands.append(PropagatedCommand(database, args, self.audience))
+            self.has_pending_effects = True
+            self._commands.append(PropagatedCommand(database, args, self.propagation_target))
 
-    def settle(self, database: int, args: list[bytes], dirty_before: int) -> None:
+    def finish_command_and_deliver(
+        self, database: int, args: list[bytes], dirty_before: int
+    ) -> None:
         """Finish a command that changed or recorded something, and deliver its effects."""
         if not (
-            self.pending
+            self.has_pending_effects
             or self.wants_events
-            or self.wants_all
-            or self.depth
+            or self.wants_full_effects
+            or self.nesting_depth
             or has_large_string(args)
         ):
-            self.propagate(database, pack_bulks(tuple(args)))
+            self.propagate_encoded(database, pack_bulks(tuple(args)))
             return
         self.finish_command(database, args, dirty_before)
         self.deliver()
 
-    def propagate(self, database: int, encoded: bytes) -> None:
+    def propagate_encoded(self, database: int, encoded: bytes) -> None:
         """Propagate independent commands unchanged. Don't call this if `wants_all` is set."""
         self.has_untracked_writes = True
         for consume in self._stream_consumers:
@@ -326,11 +337,11 @@ class Effects(EffectsBase):
 
     def take_batch(self, *, is_one: bool = True) -> EffectBatch | None:
         """Return everything recorded since the last call, or None if nothing was recorded."""
-        if not self.pending:
+        if not self.has_pending_effects:
             return None
-        self.pending = False
+        self.has_pending_effects = False
         commands, events = self._commands, self._events
-        touched, flushed = self.touched, self._flushed
+        touched, flushed = self.touched_keys, self._flushed_databases
         if not (commands or events or touched or flushed):
             return None
         batch = EffectBatch(
@@ -347,7 +358,7 @@ class Effects(EffectsBase):
 
         `is_one` is false for keys that were deleted independently of each other (expiry, eviction).
         """
-        if self.depth:
+        if self.nesting_depth:
             return
         batch = self.take_batch(is_one=is_one)
         if batch is not None:

@@ -7,13 +7,13 @@ random sample and keeps a pool of other good candidates (`Store.victim`).
 from enum import Enum
 
 from ..core import (
-    AT_RANDOM,
-    BY_ACCESS,
-    BY_EXPIRY,
-    FREQUENCY,
-    IDLE_TIME_ONLY,
-    LAST_ACCESS,
-    LAST_CHANGE,
+    EVICT_AT_RANDOM,
+    EVICT_BY_ACCESS,
+    EVICT_BY_EXPIRY,
+    TRACK_FREQUENCY,
+    TRACK_IDLE_TIME_ONLY,
+    TRACK_LAST_ACCESS,
+    TRACK_LAST_CHANGE,
 )
 
 
@@ -47,14 +47,18 @@ class EvictionPolicy(Enum):
     def access_metric(self) -> int:
         """The access statistic that must be recorded for each key."""
         if self.value.endswith("lru"):
-            return LAST_ACCESS
+            return TRACK_LAST_ACCESS
         if self.value.endswith("lrm"):
-            return LAST_CHANGE
-        return FREQUENCY if self.value.endswith("lfu") or self.is_adaptive else IDLE_TIME_ONLY
+            return TRACK_LAST_CHANGE
+        return (
+            TRACK_FREQUENCY
+            if self.value.endswith("lfu") or self.is_adaptive
+            else TRACK_IDLE_TIME_ONLY
+        )
 
     @property
-    def order(self) -> int:
+    def eviction_order(self) -> int:
         """The criterion used to rank keys for eviction."""
         if self is EvictionPolicy.VOLATILE_TTL:
-            return BY_EXPIRY
-        return BY_ACCESS if self.access_metric else AT_RANDOM
+            return EVICT_BY_EXPIRY
+        return EVICT_BY_ACCESS if self.access_metric else EVICT_AT_RANDOM

@@ -28,24 +28,37 @@ _URGENT_EXPIRED_FRACTION: Final = 0.2
 class _ExpiryCursor:
     """The scan position in one database, and statistics on recent batches."""
 
-    __slots__ = ("checked", "expired", "position", "remaining_batches", "remaining_keys")
+    __slots__ = (
+        "decayed_checked_count",
+        "decayed_expired_count",
+        "position",
+        "remaining_batches",
+        "remaining_keys",
+    )
 
     def __init__(self) -> None:
         self.position = 0
         #: The number of keys and batches remaining in this tick's sample.
         self.remaining_keys = self.remaining_batches = 0
         #: Exponentially decaying counts, so that older batches have less weight.
-        self.checked = self.expired = 0.0
+        self.decayed_checked_count = self.decayed_expired_count = 0.0
 
     @property
     def expired_fraction(self) -> float:
-        return self.expired / self.checked if self.checked else 0
+        return (
+            self.decayed_expired_count / self.decayed_checked_count
+            if self.decayed_checked_count
+            else 0
+        )
 
-    def count(self, checked: int, expired: int, batch: int) -> None:
+    def record_batch(self, checked: int, expired: int, batch: int) -> None:
         self.remaining_keys -= checked
         self.remaining_batches -= 1
         decay = 1 - batch / _SAMPLE_SIZE
-        self.checked, self.expired = self.checked * decay + checked, self.expired * decay + expired
+        self.decayed_checked_count, self.decayed_expired_count = (
+            self.decayed_checked_count * decay + checked,
+            self.decayed_expired_count * decay + expired,
+        )
 
 
 class ExpiryCycle:
@@ -80,7 +93,7 @@ class ExpiryCycle:
                 self._pending_databases[database] = cursor
                 self._chore.wake()
                 volatile_count += count
-        self._chore.high_backlog = int(volatile_count * _URGENT_EXPIRED_FRACTION)
+        self._chore.backlog_for_max_share = int(volatile_count * _URGENT_EXPIRED_FRACTION)
 
     def _backlog(self) -> int:
         """Estimate the number of expired keys."""
@@ -98,7 +111,7 @@ class ExpiryCycle:
             if database.volatile_key_count and (
                 (cursor.remaining_keys > 0 and cursor.remaining_batches > 0)
                 or (
-                    cursor.expired >= 1
+                    cursor.decayed_expired_count >= 1
                     and cursor.expired_fraction >= self._tolerated_expired_fraction
                 )
             ):
@@ -109,15 +122,19 @@ class ExpiryCycle:
 
     def _run_batch(self, database: Database, cursor: _ExpiryCursor) -> None:
         effects = self._keyspace.effects
-        batch = _BATCH_SIZE_WITH_EVENTS if effects.wants_all or effects.prefixes else _BATCH_SIZE
+        batch = (
+            _BATCH_SIZE_WITH_EVENTS
+            if effects.wants_full_effects or effects.watched_prefixes
+            else _BATCH_SIZE
+        )
         if database.is_replica:
             checked, keys = _find_expired_replica_keys(database, batch)
         else:
             cursor.position, checked, keys = database.find_expired(cursor.position, batch)
-        cursor.count(checked, len(keys), batch)
+        cursor.record_batch(checked, len(keys), batch)
         if keys:
             self._garbage.free_many(database.remove_many(keys))
-            database.count_expired(len(keys))
+            database.on_keys_expired(len(keys))
             self._keyspace.actively_expired_keys += len(keys)
             effects.report_removals(database.index, keys, "x", b"expired")
 

@@ -25,7 +25,7 @@ _TIME_SHARE: Final = 0.25
 #: The number of hashes to check for existence on each tick.
 _HASHES_CHECKED_PER_TICK: Final = 1000
 #: The backlog of the sweep is measured in units of this many entries.
-_SWEEP_UNIT: Final = 512
+_SWEEP_BACKLOG_UNIT_ENTRIES: Final = 512
 
 
 def count_volatile_hashes(db: Database) -> int:
@@ -35,21 +35,21 @@ def count_volatile_hashes(db: Database) -> int:
     """
     for key in list(islice(db.volatile_hashes, _HASHES_CHECKED_PER_TICK)):
         if not db.has_volatile_fields(key):
-            db.volatile_hashes.forget(key)
+            db.volatile_hashes.remove(key)
     return len(db.volatile_hashes)
 
 
-def _sweep_backlog(db: Database) -> int:
+def _stale_index_entry_backlog(db: Database) -> int:
     """Return how many entries should be swept without waiting for further ticks."""
     count = len(db.volatile_hashes)
     # After a mass deletion, there are clearly more entries than keys.
     surplus = count - db.key_count() - count // 8
-    return max(int(db.volatile_hashes.sweep_debt), surplus) // _SWEEP_UNIT
+    return max(int(db.volatile_hashes.entries_to_sweep), surplus) // _SWEEP_BACKLOG_UNIT_ENTRIES
 
 
 def _has_fields_to_expire(db: Database) -> bool:
     next_ms = db.volatile_hashes.next_expiry_ms()
-    return next_ms is not None and next_ms <= db.clock.now_ms and db.may_expire()
+    return next_ms is not None and next_ms <= db.clock.now_ms and db.may_delete_expired()
 
 
 class FieldExpiryCycle:
@@ -59,21 +59,21 @@ class FieldExpiryCycle:
         self._keyspace, self._may_run = keyspace, may_run
         chores.add("field_expiry", self._step, self._backlog, high_backlog=16, share=_TIME_SHARE)
         #: The position of the database that was swept on the last tick.
-        self._last_swept_index = 0
+        self._last_swept_db_index = 0
 
     def _backlog(self) -> int:
         return sum(
-            _has_fields_to_expire(db) + _sweep_backlog(db)
+            _has_fields_to_expire(db) + _stale_index_entry_backlog(db)
             for db in self._keyspace.existing_databases()
         )
 
     def _step(self, is_time_up: Callable[[], bool]) -> bool:
         # Both run in each step, so that neither can starve the other.
-        has_more = self._expire(is_time_up) | self._sweep(is_time_up)
-        self._keyspace.measure_field_index()
+        has_more = self._expire_due_fields(is_time_up) | self._sweep_stale_index_entries(is_time_up)
+        self._keyspace.measure_field_ttl_index()
         return has_more
 
-    def _expire(self, is_time_up: Callable[[], bool]) -> bool:
+    def _expire_due_fields(self, is_time_up: Callable[[], bool]) -> bool:
         for db in self._keyspace.existing_databases() if self._may_run() else ():
             while _has_fields_to_expire(db):
                 if (key := db.volatile_hashes.pop_next()) is not None:
@@ -83,10 +83,10 @@ class FieldExpiryCycle:
                     return True
         return False
 
-    def _sweep(self, is_time_up: Callable[[], bool]) -> bool:
+    def _sweep_stale_index_entries(self, is_time_up: Callable[[], bool]) -> bool:
         for db in self._keyspace.existing_databases():
-            while _sweep_backlog(db):
-                db.volatile_hashes.sweep(_BATCH_SIZE, db.has_volatile_fields)
+            while _stale_index_entry_backlog(db):
+                db.volatile_hashes.sweep_obsolete(_BATCH_SIZE, db.has_volatile_fields)
                 if is_time_up():
                     return True
         return False
@@ -103,7 +103,7 @@ class FieldExpiryCycle:
             db for db in self._keyspace.existing_databases() if db.volatile_hashes.used_bytes
         ]
         if databases:
-            self._last_swept_index = (self._last_swept_index + 1) % len(databases)
-            db = databases[self._last_swept_index]
-            db.volatile_hashes.sweep(_HASHES_CHECKED_PER_TICK, db.has_volatile_fields)
-        self._keyspace.measure_field_index()
+            self._last_swept_db_index = (self._last_swept_db_index + 1) % len(databases)
+            db = databases[self._last_swept_db_index]
+            db.volatile_hashes.sweep_obsolete(_HASHES_CHECKED_PER_TICK, db.has_volatile_fields)
+        self._keyspace.measure_field_ttl_index()

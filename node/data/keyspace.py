@@ -3,7 +3,14 @@
 from typing import Final
 
 from ...slots.randomness import RandomGenerator
-from ..core import IDLE_TIME_ONLY, NO_EVICTION, AdaptivePolicy, Codec, MemoryBudget, ReuseSample
+from ..core import (
+    NO_EVICTION,
+    TRACK_IDLE_TIME_ONLY,
+    AdaptivePolicy,
+    Codec,
+    MemoryBudget,
+    ReuseSample,
+)
 from .clock import Clock
 from .collection_limits import DEFAULT_COLLECTION_LIMITS, CollectionLimits
 from .database import Database
@@ -12,7 +19,7 @@ from .lazyfree import LazyFree
 from .packing import CollectionPacker
 
 #: Measure the indexes of field TTLs whenever they have grown by this much.
-_UNMEASURED_MAX_BYTES: Final = 16 * 1024
+_FIELD_INDEX_REMEASURE_BYTES: Final = 16 * 1024
 
 
 def _set_role(database: Database, is_replica: bool) -> None:
@@ -38,34 +45,34 @@ class Keyspace:
         self.limits = limits
         self.packer = CollectionPacker()
         #: Set by the node before it uses any database.
-        self.garbage: LazyFree | None = None
-        self.clustered = clustered
+        self.lazy_free: LazyFree | None = None
+        self.is_cluster_mode = clustered
         self.database_count = database_count
         self.expired_count = 0
         #: The number of keys and hash fields deleted by active expiration rather than by a command.
         self.actively_expired_keys = self.actively_expired_fields = 0
         self._databases: dict[int, Database] = {}
         #: Keys that are not visible yet (slots being imported). Snapshots contain them, too.
-        self.staged_databases: list[Database] = []
+        self.import_staging_databases: list[Database] = []
         self.is_replica = False
         #: Memory accounting for all keys.
         self.budget = MemoryBudget()
         #: The part of the budget used by extension metadata and scratch data, as last measured.
-        self.metadata_bytes = 0
+        self.extension_metadata_bytes = 0
         #: The part of the budget used by the indexes of hashes with field TTLs.
-        self.field_index_bytes = 0
+        self.field_ttl_index_bytes = 0
         #: The part of the budget used by leases.
         self.lease_bytes = 0
         #: How much the indexes have grown since they were last measured.
-        self._unmeasured_bytes = 0
+        self._field_index_growth_bytes = 0
         #: 64 bits for the random generator and 128 bits for the secret key order. All databases
         #: share the seed so that key tables can be moved between them.
         self._seed = rng.getrandbits(192)
         self._measures_memory = False
-        self._access_metric = IDLE_TIME_ONLY
+        self._access_metric = TRACK_IDLE_TIME_ONLY
         self._lfu_factor, self._lfu_decay_minutes = 10, 1
         #: The state of the adaptive eviction policy, if it's enabled.
-        self.adaptive: AdaptivePolicy | None = None
+        self.adaptive_policy: AdaptivePolicy | None = None
         self._reuse_sample: ReuseSample | None = None
         self.codec: Codec | None = None
 
@@ -81,13 +88,13 @@ class Keyspace:
         """Create a database with the shared settings, without making it visible."""
         database = Database(index, self.clock, effects, self.budget, self._seed)
         database.packer, database.limits = self.packer, self.limits
-        database.count_expired, database.garbage = self._count_expired, self.garbage
-        database.count_field_index_growth, database.codec = (
+        database.on_keys_expired, database.lazy_free = self._count_expired, self.lazy_free
+        database.on_field_ttl_index_growth, database.codec = (
             self._count_field_index_growth,
             self.codec,
         )
-        database.salt = index * 0x9E3779B97F4A7C15 % (1 << 44)
-        database.measure(self._measures_memory)
+        database.database_hash_salt = index * 0x9E3779B97F4A7C15 % (1 << 44)
+        database.set_collection_accounting(self._measures_memory)
         self._configure_access_tracking(database)
         return database
 
@@ -95,15 +102,15 @@ class Keyspace:
         """Return the databases that have been used, ordered by index."""
         return [self._databases[index] for index in sorted(self._databases)]
 
-    def keys_in_slot(self, slot: int) -> int:
+    def count_keys_in_slot(self, slot: int) -> int:
         """Return the number of keys in a slot, across all databases."""
-        return sum(database.keys_in_slot(slot) for database in self._databases.values())
+        return sum(database.count_keys_in_slot(slot) for database in self._databases.values())
 
     def key_count(self) -> int:
         """Return the number of keys in all databases."""
         return sum(database.key_count() for database in self._databases.values())
 
-    def filled_slots(self) -> list[int]:
+    def non_empty_slots(self) -> list[int]:
         """Return the slots that contain keys in any database."""
         return sorted(
             {slot for each in self._databases.values() for slot in each.non_empty_slots()}
@@ -112,26 +119,28 @@ class Keyspace:
     def _count_expired(self, count: int) -> None:
         self.expired_count += count
 
-    def count_lease_bytes(self, size_bytes: int) -> None:
+    def add_lease_bytes(self, size_bytes: int) -> None:
         """Count the memory of new leases, or of ended ones if the size is negative."""
         self.lease_bytes += size_bytes
         self.budget.used_bytes += size_bytes
 
     def _count_field_index_growth(self, size_bytes: int) -> None:
-        self.field_index_bytes += size_bytes
+        self.field_ttl_index_bytes += size_bytes
         self.budget.used_bytes += size_bytes
-        self._unmeasured_bytes += size_bytes
-        if self._unmeasured_bytes > _UNMEASURED_MAX_BYTES:
-            self.measure_field_index()
+        self._field_index_growth_bytes += size_bytes
+        if self._field_index_growth_bytes > _FIELD_INDEX_REMEASURE_BYTES:
+            self.measure_field_ttl_index()
 
-    def measure_field_index(self) -> int:
+    def measure_field_ttl_index(self) -> int:
         """Correct the memory that is counted for the indexes of field TTLs, and return it."""
-        databases = (*self._databases.values(), *self.staged_databases)
-        size_bytes = sum(each.volatile_hashes.counted_bytes(each.key_count()) for each in databases)
-        self.budget.used_bytes += size_bytes - self.field_index_bytes
-        self.field_index_bytes = size_bytes
-        self._unmeasured_bytes = 0
-        return self.field_index_bytes
+        databases = (*self._databases.values(), *self.import_staging_databases)
+        size_bytes = sum(
+            each.volatile_hashes.bytes_toward_maxmemory(each.key_count()) for each in databases
+        )
+        self.budget.used_bytes += size_bytes - self.field_ttl_index_bytes
+        self.field_ttl_index_bytes = size_bytes
+        self._field_index_growth_bytes = 0
+        return self.field_ttl_index_bytes
 
     def reset_counts(self) -> None:
         """Reset the statistics, for CONFIG RESETSTAT."""
@@ -151,34 +160,37 @@ class Keyspace:
     ) -> None:
         """Set which access statistic is recorded for each key."""
         self._access_metric = access_metric
-        self.adaptive = (self.adaptive or AdaptivePolicy()) if is_adaptive else None
+        self.adaptive_policy = (self.adaptive_policy or AdaptivePolicy()) if is_adaptive else None
         self._lfu_factor, self._lfu_decay_minutes = lfu_factor, lfu_decay_minutes
-        for database in (*self._databases.values(), *self.staged_databases):
+        for database in (*self._databases.values(), *self.import_staging_databases):
             self._configure_access_tracking(database)
 
     def copy_access_metric_from(self, other: "Keyspace") -> None:
         """Copy the access metric of `other`, so that loaded keys keep their LRU or LFU data."""
-        self._access_metric, self.adaptive = (
+        self._access_metric, self.adaptive_policy = (
             other._access_metric,
-            other.adaptive and AdaptivePolicy(),
+            other.adaptive_policy and AdaptivePolicy(),
         )
 
     def set_reuse_sample(self, reuse: ReuseSample | None) -> None:
         """Report key accesses to `reuse`, or stop reporting them if it's None."""
         self._reuse_sample = reuse
-        for database in (*self._databases.values(), *self.staged_databases):
+        for database in (*self._databases.values(), *self.import_staging_databases):
             self._configure_access_tracking(database)
 
     def _configure_access_tracking(self, database: Database) -> None:
         database.lfu_factor, database.lfu_decay_minutes = self._lfu_factor, self._lfu_decay_minutes
-        database.reuse = self._reuse_sample
-        if (database.access_metric, database.adaptive) != (self._access_metric, self.adaptive):
-            database.set_access_metric(self._access_metric, self.adaptive)
+        database.reuse_sample = self._reuse_sample
+        if (database.access_metric, database.adaptive_policy) != (
+            self._access_metric,
+            self.adaptive_policy,
+        ):
+            database.set_access_metric(self._access_metric, self.adaptive_policy)
 
     def use_codec(self, codec: Codec) -> None:
         """Let all databases compress their values with `codec`."""
         self.codec = codec
-        for database in (*self._databases.values(), *self.staged_databases):
+        for database in (*self._databases.values(), *self.import_staging_databases):
             database.codec = codec
 
     def pause_access_tracking(self, is_paused: bool) -> None:
@@ -189,27 +201,29 @@ class Keyspace:
     def set_memory_measuring(self, is_enabled: bool) -> None:
         """Start or stop measuring the memory of collections. Starting visits every key."""
         self._measures_memory = is_enabled
-        for database in (*self._databases.values(), *self.staged_databases):
-            database.measure(is_enabled)
+        for database in (*self._databases.values(), *self.import_staging_databases):
+            database.set_collection_accounting(is_enabled)
 
-    def measure_metadata(self) -> int:
+    def measure_extension_metadata(self) -> int:
         """Count extension metadata and scratch data toward `maxmemory`, and return the size."""
         size_bytes = 0
         for database in self._databases.values():
-            for name, each in database.metadata.items():
-                size_bytes += len(name) + each.command_bytes + getattr(each.value, "used_bytes", 0)
-            for entry in database.scratch.values():
+            for name, each in database.extension_metadata.items():
+                size_bytes += (
+                    len(name) + each.command_bytes + getattr(each.built_object, "used_bytes", 0)
+                )
+            for entry in database.extension_scratch_data.values():
                 if hasattr(entry, "expire"):
                     entry.expire(self.clock.now_ms)
                 size_bytes += getattr(entry, "used_bytes", 0)
-        self.budget.used_bytes += size_bytes - self.metadata_bytes
-        self.metadata_bytes = size_bytes
+        self.budget.used_bytes += size_bytes - self.extension_metadata_bytes
+        self.extension_metadata_bytes = size_bytes
         return size_bytes
 
     def evictable_bytes(self) -> int:
         """Estimate the memory that eviction can free, assuming average-sized volatile keys."""
         budget = self.budget
-        if budget.order == NO_EVICTION:
+        if budget.eviction_order == NO_EVICTION:
             return 0
         return sum(
             each.used_bytes * each.volatile_key_count // max(each.key_count(), 1)
@@ -222,15 +236,15 @@ class Keyspace:
         """Replace all keys with the keys of `other`, a keyspace loaded from a snapshot."""
         for source in other.existing_databases():
             database = self.database(source.index)
-            database.exchange(source)
-            database.measure(self._measures_memory)
+            database.swap_keys_with(source)
+            database.set_collection_accounting(self._measures_memory)
             self._configure_access_tracking(database)
-        self.measure_field_index()
+        self.measure_field_ttl_index()
 
     def swap(self, first: int, second: int) -> None:
         """Swap the contents of two databases. Sessions keep their database numbers."""
         one, other = self.database(first), self.database(second)
-        one.exchange(other)
+        one.swap_keys_with(other)
         one.replica_volatile_keys, other.replica_volatile_keys = (
             other.replica_volatile_keys,
             one.replica_volatile_keys,

@@ -45,9 +45,9 @@ class LazyFree:
     def __init__(self, chores: Chores) -> None:
         self._garbage: list[object] = []
         #: The approximate number of elements that are waiting to be freed.
-        self.pending = 0
+        self.pending_element_count = 0
         self._chore = chores.add(
-            "freeing", self.step, lambda: self.pending, high_backlog=_HIGH_BACKLOG
+            "freeing", self.step, lambda: self.pending_element_count, high_backlog=_HIGH_BACKLOG
         )
 
     @property
@@ -55,10 +55,10 @@ class LazyFree:
         """Whether any objects are waiting to be freed."""
         return bool(self._garbage)
 
-    def take(self, removed: RemovedKeys) -> None:
+    def enqueue_removed_keys(self, removed: RemovedKeys) -> None:
         """Free keys that were removed together, for example by flushing a database."""
         if len(removed):
-            self.pending += len(removed)
+            self.pending_element_count += len(removed)
             self.enqueue_object(removed)
 
     def free_later(self, value: object) -> None:
@@ -76,7 +76,7 @@ class LazyFree:
 
     def enqueue_value(self, value: object) -> None:
         """Free a value that has been removed from its database."""
-        self.pending += element_count(value)
+        self.pending_element_count += element_count(value)
         self.enqueue_object(value)
 
     def enqueue_object(self, item: object) -> None:
@@ -98,7 +98,7 @@ class LazyFree:
                 steps = 0
                 if is_time_up():
                     return True
-        self.pending = 0
+        self.pending_element_count = 0
         return False
 
     def _free_partially(self, item: object) -> int:
@@ -106,7 +106,7 @@ class LazyFree:
         garbage = self._garbage
         if isinstance(item, RemovedKeys):
             count = min(len(item), _BATCH_ELEMENTS)
-            self.pending = max(0, self.pending - count)
+            self.pending_element_count = max(0, self.pending_element_count - count)
             if count < len(item):
                 garbage.append(item)
             garbage += item.free(count)
@@ -114,7 +114,7 @@ class LazyFree:
         crumble: Callable[[int], int] | None = getattr(item, "crumble", None)
         if crumble is not None:  # A native collection.
             count = crumble(_BATCH_ELEMENTS)
-            self.pending = max(0, self.pending - count)
+            self.pending_element_count = max(0, self.pending_element_count - count)
             if len(item):  # type: ignore[arg-type]
                 garbage.append(item)
             return max(1, count)
@@ -122,7 +122,7 @@ class LazyFree:
             _enqueue_attributes(item, garbage)
             return 1
         count = min(len(item), _BATCH_ELEMENTS)
-        self.pending = max(0, self.pending - count)
+        self.pending_element_count = max(0, self.pending_element_count - count)
         if count == len(item) and _LEAF_TYPES.issuperset(
             map(type, item.values() if isinstance(item, dict) else item)
         ):

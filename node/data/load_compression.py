@@ -18,9 +18,9 @@ from .compression import Compression
 from .defrag import Defrag
 from .keyspace import Keyspace
 
-_STEP_NS: Final = 4 * CHORE_STEP_MAX_NS
+_COMPRESSION_STEP_NS: Final = 4 * CHORE_STEP_MAX_NS
 #: A trickle delivers about 1.6 MB per second, in pieces of at least this size.
-_CHUNK_BYTES: Final = 32 * 1024
+_THROTTLED_CHUNK_BYTES: Final = 32 * 1024
 _PAUSE_PER_CHUNK_MS: Final = 20
 _PAUSE_MAX_MS: Final = 500
 
@@ -29,11 +29,13 @@ class StreamThrottle:
     """Computes the pauses that limit the rate of one stream."""
 
     def __init__(self) -> None:
-        self._size_bytes = 0
+        self._bytes_since_last_pause = 0
 
-    def pause_ms(self, size_bytes: int) -> int:
+    def pause_ms_after_input(self, size_bytes: int) -> int:
         """Count input that arrived while compression was behind, and return how long to pause."""
-        chunks, self._size_bytes = divmod(self._size_bytes + size_bytes, _CHUNK_BYTES)
+        chunks, self._bytes_since_last_pause = divmod(
+            self._bytes_since_last_pause + size_bytes, _THROTTLED_CHUNK_BYTES
+        )
         return min(chunks * _PAUSE_PER_CHUNK_MS, _PAUSE_MAX_MS)
 
 
@@ -50,7 +52,7 @@ class LoadCompressor:
         """Compress for a moment, and return whether work is left. Don't call this in a command."""
         if self._keyspace.codec is None:
             return False
-        deadline_ns = self._timer() + _STEP_NS
+        deadline_ns = self._timer() + _COMPRESSION_STEP_NS
         self._compression.catch_up(lambda: self._timer() >= deadline_ns)
         return self._compression.has_work
 
@@ -63,10 +65,10 @@ class LoadCompressor:
     def using_keyspace(self, keyspace: Keyspace) -> Iterator[None]:
         """Compress a keyspace that is being loaded next to the node's own, instead of that one."""
         keyspace.set_memory_measuring(self._keyspace.codec is not None)
-        self._compression.follow(keyspace)
-        self._defrag.follow(keyspace)
+        self._compression.set_loading_keyspace(keyspace)
+        self._defrag.set_loading_keyspace(keyspace)
         try:
             yield
         finally:
-            self._compression.follow(None)
-            self._defrag.follow(None)
+            self._compression.set_loading_keyspace(None)
+            self._defrag.set_loading_keyspace(None)

@@ -16,16 +16,16 @@ _ARG_OVERHEAD_BYTES: Final = 48
 
 @define(eq=False)
 class ExtensionMetadata:
-    """One entry of `Database.metadata`."""
+    """One entry of `Database.extension_metadata`."""
 
     #: The command that recreates the entry.
-    command: Sequence[bytes]
+    recreate_command: Sequence[bytes]
     #: The object that the extension has built from the command; None until then.
-    value: Any = None
+    built_object: Any = None
     #: The memory used by the command.
     command_bytes: int = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.command_bytes = _ENTRY_OVERHEAD_BYTES + sum(
-            _ARG_OVERHEAD_BYTES + len(arg) for arg in self.command
+            _ARG_OVERHEAD_BYTES + len(arg) for arg in self.recreate_command
         )

@@ -17,11 +17,11 @@ from .value_types import ValueType, register_value_type
 T = TypeVar("T")
 
 #: One element of a value's serialized form in a snapshot.
-Part = int | float | bytes | bytearray
+SavedPart = int | float | bytes | bytearray
 
 _TYPE_NAME_ALPHABET: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 _TYPE_NAME_LENGTH: Final = 9
-_ALIGNMENT_BYTES: Final = 8
+_CHUNK_ALIGNMENT_BYTES: Final = 8
 _VERSION_BITS: Final = 10
 _VERSION_MAX: Final = (1 << _VERSION_BITS) - 1
 
@@ -32,7 +32,7 @@ class SavedParts(Iterator[Any]):
     The typed accessors raise TypeError if the next part has a different type.
     """
 
-    def __init__(self, parts: Iterable[Part | Iterator[bytes]]) -> None:
+    def __init__(self, parts: Iterable[SavedPart | Iterator[bytes]]) -> None:
         #: A long string may be represented by a generator of its chunks.
         self._parts = iter(parts)
 
@@ -94,7 +94,7 @@ def _align_chunks(chunks: Iterable[bytes]) -> Iterator[bytes]:
     rest = b""
     for chunk in chunks:
         data = rest + chunk
-        end = len(data) - len(data) % _ALIGNMENT_BYTES
+        end = len(data) - len(data) % _CHUNK_ALIGNMENT_BYTES
         rest = data[end:]
         yield data[:end]
     yield rest
@@ -135,22 +135,24 @@ class Value:
         missing = [each for each in _REQUIRED_METHODS if getattr(cls, each) is getattr(Value, each)]
         if missing:
             raise TypeError(f"{cls.__name__} is missing the method {missing[0]}")
-        if name in _TYPES:
+        if name in _TYPES_BY_NAME:
             raise TypeError(f"{cls.__name__}: there is another type with the name {name!r}")
         number = 0
         for letter in name:
             number = number << 6 | _TYPE_NAME_ALPHABET.index(letter)
         cls.module_id = number << _VERSION_BITS | version
-        _TYPES[name] = cls
+        _TYPES_BY_NAME[name] = cls
         shown, encoding = map(str.encode, shown_as or (name, "raw"))
-        register_value_type(cls, ValueType(shown, lambda value: encoding, _copy, _length_one))
+        register_value_type(
+            cls, ValueType(shown, lambda value: encoding, _copy, _single_element_count)
+        )
 
     @classmethod
     def type_name(cls) -> str:
         """Return the name of the type."""
         return decode_module_id(cls.module_id)[0]
 
-    def save(self) -> Iterable[Part]:
+    def save(self) -> Iterable[SavedPart]:
         """Serialize the value as numbers and bytes, which `load` receives in the same order."""
         raise NotImplementedError
 
@@ -199,7 +201,7 @@ class PackedValue(Value):
 
 
 _REQUIRED_METHODS: Final = ("save", "load", "estimate_bytes")
-_TYPES: Final[dict[str, type[Value]]] = {}
+_TYPES_BY_NAME: Final[dict[str, type[Value]]] = {}
 #: Functions that import the code of types that have not been used yet.
 _LAZY_TYPE_LOADERS: Final[dict[str, Callable[[], object]]] = {}
 
@@ -222,22 +224,22 @@ def decode_module_id(module_id: int) -> tuple[str, int]:
 
 def is_type_defined(name: str) -> bool:
     """Return whether a type's code has been imported. Until then, it has no values."""
-    return name in _TYPES
+    return name in _TYPES_BY_NAME
 
 
 def defined_types() -> Iterable[type[Value]]:
     """Return the classes of all types whose code has been imported."""
-    return _TYPES.values()
+    return _TYPES_BY_NAME.values()
 
 
 def find_type(name: str) -> type[Value] | None:
     """Return the class for a type name, or None if no extension defines it."""
-    if name not in _TYPES and name in _LAZY_TYPE_LOADERS:
+    if name not in _TYPES_BY_NAME and name in _LAZY_TYPE_LOADERS:
         _LAZY_TYPE_LOADERS[name]()
-    return _TYPES.get(name)
+    return _TYPES_BY_NAME.get(name)
 
 
-def size_of(parts: Iterable[Part]) -> int:
+def size_of(parts: Iterable[SavedPart]) -> int:
     """Return the memory used by `parts`. This is a helper for `estimate_bytes`."""
     return sum(
         bytes_object_size(len(part)) if isinstance(part, bytes | bytearray) else 32
@@ -245,7 +247,7 @@ def size_of(parts: Iterable[Part]) -> int:
     )
 
 
-def _immutable_part(part: Part) -> Part:
+def _immutable_part(part: SavedPart) -> SavedPart:
     # The copy must not share mutable state with the original.
     return bytes(part) if isinstance(part, bytearray) else part
 
@@ -254,5 +256,5 @@ def _copy(value: Value) -> Value:
     return value.copy()
 
 
-def _length_one(value: object) -> int:
+def _single_element_count(value: object) -> int:
     return 1

@@ -1,10 +1,10 @@
 """Repack small collections and small `PackedValue` objects after use.
 
 `Database` unpacks a collection when a command reads it, and new collections start out unpacked. In
-both cases, the collection is registered here. Once more than `_UNPACKED_MAX` collections are
-registered, the oldest are packed. As a result, a frequently used collection is only unpacked once
-per thousand uses of other collections, and millions of small collections take little more memory
-than Redis' listpacks.
+both cases, the collection is registered here. Once more than `_UNPACKED_COLLECTIONS_MAX`
+collections are registered, the oldest are packed. As a result, a frequently used collection is only
+unpacked once per thousand uses of other collections, and millions of small collections take little
+more memory than Redis' listpacks.
 
 With value compression, packing a value also compresses it. An *overflow* is a value that a command
 has expanded although there was no room for that. It is compressed again even if compression has
@@ -23,7 +23,7 @@ from ..core.store.dictionaries import VALUE_MAX_BYTES, VALUE_MIN_BYTES
 from .chores import Chores
 
 #: The number of collections that stay unpacked.
-_UNPACKED_MAX: Final = 1024
+_UNPACKED_COLLECTIONS_MAX: Final = 1024
 #: The number of collections packed between two reads of the clock.
 _BATCH_SIZE: Final = 32
 #: Wake the chore once 1/N as many collections are waiting, which is at most one step's work.
@@ -33,30 +33,34 @@ _WAKE_THRESHOLD_DIVISOR: Final = 4
 class CollectionPacker:
     """A queue of the keyspace's collections that were unpacked when they were registered."""
 
-    __slots__ = ("_unpacked_keys", "_unpacked_max", "_wake")
+    __slots__ = ("_unpacked_keys", "_unpacked_max", "_wake_chore")
 
     def __init__(self) -> None:
         #: The registered keys, oldest first, and whether each is an overflow.
         self._unpacked_keys: OrderedDict[tuple[Store, bytes], bool] = OrderedDict()
-        self._wake: Callable[[], object] = do_nothing
-        self._unpacked_max = _UNPACKED_MAX
+        self._wake_chore: Callable[[], object] = do_nothing
+        self._unpacked_max = _UNPACKED_COLLECTIONS_MAX
 
-    def limit(self, count: int | None) -> None:
+    def set_unpacked_max(self, count: int | None) -> None:
         """Leave at most `count` collections unpacked, or with None, the usual number."""
-        self._unpacked_max = _UNPACKED_MAX if count is None else min(count, _UNPACKED_MAX)
+        self._unpacked_max = (
+            _UNPACKED_COLLECTIONS_MAX if count is None else min(count, _UNPACKED_COLLECTIONS_MAX)
+        )
 
-    def join(self, chores: Chores) -> None:
+    def register_chore(self, chores: Chores) -> None:
         """Register the chore that packs collections."""
-        self._wake = chores.add("packing", self.step, self.backlog, high_backlog=_UNPACKED_MAX).wake
+        self._wake_chore = chores.add(
+            "packing", self.step, self.backlog, high_backlog=_UNPACKED_COLLECTIONS_MAX
+        ).wake
 
-    def note(self, database: Store, key: bytes, is_overflow: bool = False) -> None:
+    def record_unpacked(self, database: Store, key: bytes, is_overflow: bool = False) -> None:
         """Register the collection under `key`, which is in use, unless it is already waiting."""
         if is_overflow or (database, key) not in self._unpacked_keys:
             self._unpacked_keys[database, key] = is_overflow
         if self.is_due:
-            self._wake()
+            self._wake_chore()
 
-    def is_overflow(self, database: Store, key: bytes) -> bool:
+    def awaits_recompression(self, database: Store, key: bytes) -> bool:
         """Return whether a key is waiting to be compressed again."""
         return self._unpacked_keys.get((database, key), False)
 
@@ -87,9 +91,9 @@ class CollectionPacker:
 
 
 def _pack(database: Store, key: bytes) -> None:
-    value = None if database.codec is None else database.stored(key)
+    value = None if database.codec is None else database.get_even_if_expired(key)
     if type(value) is bytearray and VALUE_MIN_BYTES <= len(value) <= VALUE_MAX_BYTES:
         # A `bytearray` object can't be compressed. At this size, `bytes` has the same encoding.
-        database.replace(key, bytes(value))
+        database.set_without_event(key, bytes(value))
     else:
-        database.pack(key)
+        database.pack_value_inline(key)

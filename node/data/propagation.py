@@ -25,21 +25,21 @@ class CommandStream:
     """The state of one stream: the database that its reader has selected."""
 
     def __init__(self, audience: PropagationTarget) -> None:
-        self._audience = audience.value
+        self._propagation_target = audience.value
         #: None if the reader's database is unknown.
-        self.database: int | None = None
+        self.selected_database: int | None = None
 
     def reset_selected_database(self) -> None:
         """Force a SELECT before the next command, for a new reader or a new file."""
-        self.database = None
+        self.selected_database = None
 
     def encode(self, batch: EffectBatch) -> list[bytes]:
         """Encode the commands in a batch that are meant for this audience.
 
         The result has at most one piece, except that each large argument is a piece of its own.
         """
-        audience = self._audience
-        commands = [command for command in batch.commands if command.audience & audience]
+        audience = self._propagation_target
+        commands = [command for command in batch.commands if command.propagation_target & audience]
         chunks: list[bytes] = []
         for command in commands:
             chunks.append(self._select_if_needed(command.database))
@@ -49,10 +49,14 @@ class CommandStream:
 
     def prepend_select(self, database: int, encoded: bytes) -> bytes:
         """Add a SELECT, if necessary, to independent commands that are already encoded."""
-        return encoded if database == self.database else self._select_if_needed(database) + encoded
+        return (
+            encoded
+            if database == self.selected_database
+            else self._select_if_needed(database) + encoded
+        )
 
     def _select_if_needed(self, index: int) -> bytes:
-        if index == self.database:
+        if index == self.selected_database:
             return b""
-        self.database = index
+        self.selected_database = index
         return encode_command((b"SELECT", b"%d" % index))

@@ -21,7 +21,7 @@ from ..values.streamids import LARGEST_ID
 #: Redis stores strings up to this length together with their header.
 EMBSTR_MAX_BYTES: Final = 44
 #: Longer strings can't be 64-bit integers.
-_INTEGER_MAX_BYTES: Final = 20
+_INT64_DIGITS_MAX: Final = 20
 
 
 @frozen
@@ -35,7 +35,7 @@ class ValueType:
     #: Returns an equal value that shares no mutable state with the original.
     copy: Callable[[Any], Any]
     #: The number of elements to free; 1 for strings.
-    length: Callable[[Any], int]
+    element_count: Callable[[Any], int]
 
 
 _VALUE_TYPES: Final[dict[type, ValueType]] = {}
@@ -63,12 +63,12 @@ def copy_value(value: object) -> Any:
 
 def element_count(value: object) -> int:
     """Return the number of elements in a value, which determines the cost of freeing it."""
-    return _VALUE_TYPES[type(value)].length(value)
+    return _VALUE_TYPES[type(value)].element_count(value)
 
 
 def _string_encoding(value: bytes) -> bytes:
     size = len(value)
-    if size <= _INTEGER_MAX_BYTES and parse_integer(value) is not None:
+    if size <= _INT64_DIGITS_MAX and parse_integer(value) is not None:
         return b"int"
     return b"embstr" if size <= EMBSTR_MAX_BYTES else b"raw"
 
@@ -81,7 +81,7 @@ def _identity(value: bytes) -> bytes:
     return value
 
 
-def _length_one(value: object) -> int:
+def _single_element_count(value: object) -> int:
     return 1
 
 
@@ -103,7 +103,7 @@ def _copy_stream(value: StreamValue) -> StreamValue:
     other.last_id, other.max_deleted_id = value.last_id, value.max_deleted_id
     other.entries_added = value.entries_added
     if value.producers is not None:
-        other.adopt_producers(value.producers.copy())
+        other.set_idempotent_producers(value.producers.copy())
     for group in value.groups.values():
         group_copy = other.create_group(group.name, group.last_id, group.entries_read)
         assert group_copy is not None
@@ -111,27 +111,29 @@ def _copy_stream(value: StreamValue) -> StreamValue:
             consumer_copy = other.create_consumer(group_copy, consumer.name, consumer.seen_time_ms)
             assert consumer_copy is not None
             consumer_copy.active_time_ms = consumer.active_time_ms
-        group.seek(0, LARGEST_ID)
-        while group.step():
-            if not group.owner.is_placeholder:
-                consumer_copy = group_copy.consumers[group.owner.name]
+        group.seek_pending(0, LARGEST_ID)
+        while group.next_pending():
+            if not group.current_entry_owner.is_xnack_placeholder:
+                consumer_copy = group_copy.consumers[group.current_entry_owner.name]
                 other.assign_pending(
                     group_copy,
-                    group.pending_id,
+                    group.current_pending_id,
                     consumer_copy,
                     group.delivered_at_ms,
                     group.delivery_count,
                 )
-        for entry_id in group.released_ids():
-            group.find(entry_id)
+        for entry_id in group.xnacked_ids():
+            group.select_pending(entry_id)
             other.assign_pending(
-                group_copy, entry_id, group_copy.released_owner, 0, group.delivery_count
+                group_copy, entry_id, group_copy.xnack_placeholder, 0, group.delivery_count
             )
     return other
 
 
-register_value_type(bytes, ValueType(b"string", _string_encoding, _identity, _length_one))
-register_value_type(bytearray, ValueType(b"string", _bytearray_encoding, bytearray, _length_one))
+register_value_type(bytes, ValueType(b"string", _string_encoding, _identity, _single_element_count))
+register_value_type(
+    bytearray, ValueType(b"string", _bytearray_encoding, bytearray, _single_element_count)
+)
 _register_collection(ListValue, b"list")
 _register_collection(HashValue, b"hash")
 _register_collection(SetValue, b"set")

@@ -64,7 +64,7 @@ class ArgumentSyntaxError(ValueError):
 
 _LEXEME_PATTERN: Final = re.compile(r"\s*(\.{3}|[\[\]()|]|(?:(?!\.{3})[^\s\[\]()|])+)")
 _NAME_PATTERN: Final = re.compile(r"[a-z][a-z0-9_-]*")
-_TYPES: Final = {kind.value: kind for kind in ArgumentType}
+_ARGUMENT_TYPE_BY_NAME: Final = {kind.value: kind for kind in ArgumentType}
 _GROUP_TYPES: Final = frozenset({ArgumentType.ONEOF, ArgumentType.BLOCK})
 
 _ARGUMENT_NAMES_BY_TYPE: Final = {
@@ -77,11 +77,11 @@ _ARGUMENT_NAMES_BY_TYPE: Final = {
     ArgumentType.DOUBLE: "height latitude longitude max min radius score timeout weight width",
     ArgumentType.UNIX_TIME: "unix-time unix-time-milliseconds unix-time-seconds",
 }
-_DEFAULT_TYPES: Final = {
+_DEFAULT_TYPE_BY_ARG_NAME: Final = {
     name: kind for kind, names in _ARGUMENT_NAMES_BY_TYPE.items() for name in names.split()
 }
 #: Argument names for tokens that are symbols.
-_SYMBOL_NAMES: Final = {
+_ARG_NAME_BY_SYMBOL: Final = {
     "=": "equal",
     "~": "approximately",
     "*": "automatic",
@@ -92,7 +92,7 @@ _SYMBOL_NAMES: Final = {
     '""': "empty",
 }
 #: The names of well-known choices.
-_KNOWN_CHOICE_NAMES: Final = {
+_ONEOF_NAME_BY_TOKENS: Final = {
     frozenset(tokens.split()): name
     for tokens, name in (
         ("NX XX", "condition"),
@@ -116,7 +116,7 @@ _KNOWN_CHOICE_NAMES: Final = {
         ("YES NO", "answer"),
     )
 }
-_MAX_NAME_PARTS: Final = 3
+_GENERATED_NAME_PARTS_MAX: Final = 3
 
 
 def parse_arguments(text: str) -> tuple[Argument, ...]:
@@ -139,7 +139,7 @@ class _ArgumentDraft:
     is_optional: bool = False
     is_multiple: bool = False
     is_multiple_token: bool = False
-    parts: list["_ArgumentDraft"] = field(factory=list)
+    children: list["_ArgumentDraft"] = field(factory=list)
 
 
 class _Parser:
@@ -172,7 +172,7 @@ class _Parser:
         self._position += 1
         return True
 
-    def _at_token(self) -> bool:
+    def _is_at_keyword(self) -> bool:
         lexeme = self.peek()
         return (
             bool(lexeme)
@@ -180,7 +180,7 @@ class _Parser:
             and lexeme == lexeme.upper()
         )
 
-    def _at_value_of_token(self, *, is_first: bool) -> bool:
+    def _is_at_value_of_keyword(self, *, is_first: bool) -> bool:
         """Return whether the current item belongs to the preceding token."""
         lexeme = self.peek()
         if lexeme == "(":
@@ -205,11 +205,11 @@ class _Parser:
         If the choice is the first item in a group, `closing_bracket` is the group's closing
         bracket.
         """
-        is_bare = self._at_token() and self.peek(1) == "|"
+        is_bare = self._is_at_keyword() and self.peek(1) == "|"
         alternatives = [self._parse_item(takes_values=not is_bare)]
         is_bare = is_bare or alternatives[0].token is None
         while self._accept("|"):
-            ends_in_token = self._at_token()
+            ends_in_token = self._is_at_keyword()
             alternatives.append(self._parse_item(takes_values=not is_bare))
         if len(alternatives) == 1:
             return alternatives[0]
@@ -230,17 +230,17 @@ class _Parser:
 
     def _parse_item(self, *, takes_values: bool) -> _ArgumentDraft:
         """Parse a group, an argument, or a token with its arguments."""
-        if not self._at_token():
+        if not self._is_at_keyword():
             return self._parse_value()
         token = self._next()
         values: list[_ArgumentDraft] = []
         if takes_values:
-            if self._at_token() and self.peek(1) == "|":
+            if self._is_at_keyword() and self.peek(1) == "|":
                 values.append(self._parse_choice(""))
-            while self._at_value_of_token(is_first=not values):
+            while self._is_at_value_of_keyword(is_first=not values):
                 values.append(self._parse_value())
         if not values:
-            name = _SYMBOL_NAMES.get(token) or token.lower()
+            name = _ARG_NAME_BY_SYMBOL.get(token) or token.lower()
             return _ArgumentDraft(name, ArgumentType.PURE_TOKEN, token=token)
         # The token can only be attached to an argument that doesn't already have one.
         alone = len(values) == 1 and values[0].token is None
@@ -287,7 +287,7 @@ class _Parser:
         name, _, kind_name = lexeme.partition(":")
         if not _NAME_PATTERN.fullmatch(name):
             self.fail(f"{name!r} is not a valid name")
-        kind = _TYPES.get(kind_name) if kind_name else _default_type(name)
+        kind = _ARGUMENT_TYPE_BY_NAME.get(kind_name) if kind_name else _default_type(name)
         if kind is None:
             self.fail(f"{kind_name!r} is not a valid type")
         if kind not in _GROUP_TYPES:
@@ -305,16 +305,16 @@ class _Parser:
     # --- building --------------------------------------------------------------------------------
 
     def _make_block(self, parts: list[_ArgumentDraft]) -> _ArgumentDraft:
-        is_short = len(parts) <= _MAX_NAME_PARTS
+        is_short = len(parts) <= _GENERATED_NAME_PARTS_MAX
         name = "-".join(part.name for part in parts) if is_short else "group"
-        return _ArgumentDraft(name, ArgumentType.BLOCK, has_explicit_name=False, parts=parts)
+        return _ArgumentDraft(name, ArgumentType.BLOCK, has_explicit_name=False, children=parts)
 
     def _make_choice(self, alternatives: list[_ArgumentDraft]) -> _ArgumentDraft:
-        name = _KNOWN_CHOICE_NAMES.get(frozenset(part.token or "" for part in alternatives))
-        if name is None and len(alternatives) <= _MAX_NAME_PARTS:
+        name = _ONEOF_NAME_BY_TOKENS.get(frozenset(part.token or "" for part in alternatives))
+        if name is None and len(alternatives) <= _GENERATED_NAME_PARTS_MAX:
             name = "-or-".join(part.name for part in alternatives)
         return _ArgumentDraft(
-            name or "choice", ArgumentType.ONEOF, has_explicit_name=False, parts=alternatives
+            name or "choice", ArgumentType.ONEOF, has_explicit_name=False, children=alternatives
         )
 
     def finalize(
@@ -348,7 +348,7 @@ class _Parser:
             draft.is_optional,
             draft.is_multiple,
             draft.is_multiple_token,
-            self.finalize(draft.parts, are_alternatives=draft.type is ArgumentType.ONEOF),
+            self.finalize(draft.children, are_alternatives=draft.type is ArgumentType.ONEOF),
         )
 
 
@@ -358,4 +358,4 @@ def _default_type(name: str) -> ArgumentType:
         return ArgumentType.KEY
     if name.endswith("pattern"):
         return ArgumentType.PATTERN
-    return _DEFAULT_TYPES.get(name, ArgumentType.STRING)
+    return _DEFAULT_TYPE_BY_ARG_NAME.get(name, ArgumentType.STRING)

@@ -17,24 +17,25 @@ Check = Callable[[Session, Command, list[bytes]], None]
 PostponeCheck = Callable[[Session, Command, list[bytes]], bool]
 #: Forwards a request to another node and parks the session. Returns False if the request must first
 #: be queued in a transaction.
-Forward = Callable[[Session, Command, list[bytes]], bool]
+ForwardFunction = Callable[[Session, Command, list[bytes]], bool]
 #: Called with each executed request.
-Monitor = Callable[[Session, list[bytes]], None]
+MonitorCallback = Callable[[Session, list[bytes]], None]
 CostRecorder = Callable[[Command, list[bytes], int, bytes], None]
 
-#: The checks that a caller of `Gate.can_skip` may omit. `core/loop/requests.pxi` has the same ones.
+#: The checks that a caller of `Gate.can_bypass` may omit. `core/loop/requests.pxi` has the same
+#: ones.
 CLIENT_CHECK, ACL_CHECK, ARITY_CHECK = 1, 2, 4
 SLOT_CHECK, SNAPSHOT_CHECK, MEMORY_CHECK = 8, 16, 32
 
 
-class ClusterAware(ClientFeature):
+class ClusterAwareClient(ClientFeature):
     """Marks a client that has used a cluster command such as ASKING or READONLY.
 
     Such a client always receives redirects, even from a node that forwards requests.
     """
 
 
-class MarksScriptErrors(ClientFeature):
+class ScriptErrorMarkingFeature(ClientFeature):
     """Marks a forwarding link, on which the errors of scripts start with `SCRIPT_ERROR_MARK`.
 
     The client's name can't serve this purpose, because a forwarded transaction can change it.
@@ -81,34 +82,36 @@ class GateHooks:
         #: The check of each `CheckStep`, if it is set. The first three also have attributes.
         self.checks: list[Check | None] = [None] * len(CheckStep)
         self.authorize, self.route, self.evict = self.checks[: CheckStep.DISK]
-        self.forward: Forward | None = None
-        self.fast_forwarder: Forward | None = None
+        self.forward_request: ForwardFunction | None = None
+        self.fast_forwarder: ForwardFunction | None = None
         #: Replaces `evict` when `maxmemory` isn't set and the system is out of memory.
         self.on_out_of_memory: Check | None = None
         self.replication_rules: ReplicationRules = _NoReplication()
         #: Returns whether a request must wait, and parks its session if so.
-        self.postpone: PostponeCheck | None = None
-        #: Like `postpone`, for writes to large values that a snapshot still needs. The request loop
-        #: passes these writes to the gate.
+        self.postpone_check: PostponeCheck | None = None
+        #: Like `postpone_check`, for writes to large values that a snapshot still needs. The
+        #: request loop passes these writes to the gate.
         self.postpone_for_snapshot: PostponeCheck | None = None
-        #: Like `postpone`, for writes to a full cache. It runs before any check evicts keys.
+        #: Like `postpone_check`, for writes to a full cache. It runs before any check evicts keys.
         self.postpone_for_eviction: PostponeCheck | None = None
         #: Callbacks for each executed request: one for MONITOR, and one for COMMANDLOG, which also
         #: receives the reply.
-        self.monitor: Monitor | None = None
-        self.record_sizes: Callable[[Session, Command, list[bytes], bytes], None] | None = None
+        self.monitor_callback: MonitorCallback | None = None
+        self.record_commandlog_sizes: (
+            Callable[[Session, Command, list[bytes], bytes], None] | None
+        ) = None
         #: The HOTKEYS callback. Receives each client request, its duration in nanoseconds and its
         #: reply.
-        self.record_cost: CostRecorder | None = None
+        self.record_hotkeys_cost: CostRecorder | None = None
         #: The cost of requests per slot, or None if it isn't being measured.
-        self.slot_use: SlotStats | None = None
+        self.slot_stats: SlotStats | None = None
         #: Called after each command outside of transactions and scripts (retries blocked clients).
         self.after_top_level_command: Callable[[], None] | None = None
         #: Called after each command (client tracking).
         self.after_each_command: Check | None = None
         #: The session whose request is running, possibly as several commands. Only tracked while
         #: `after_each_command` is set.
-        self.running: Session | None = None
+        self.running_session: Session | None = None
 
     def set_replication_rules(self, replication_rules: ReplicationRules) -> None:
         """Set the rules for the node's replication state."""
@@ -124,7 +127,7 @@ class GateHooks:
 
     def wake_blocked(self) -> None:
         """Retry blocked clients after a command that had effects."""
-        if self.after_top_level_command is not None and not self.effects.depth:
+        if self.after_top_level_command is not None and not self.effects.nesting_depth:
             self.after_top_level_command()
 
     # --- listeners --------------------------------------------------------------------------------
@@ -136,13 +139,13 @@ class GateHooks:
     def set_tracking_listeners(
         self, listener: Check | None, on_touch: Callable[[bytes], None] | None
     ) -> None:
-        """Call `listener` after each command, and `on_touch` for each key when it changes."""
+        """Call `listener` after each command, and `on_key_changed` for each key when it changes."""
         self.after_each_command = listener
-        self.effects.on_touch = on_touch
+        self.effects.on_key_changed = on_touch
 
     def swap_running_session(self, session: Session | None) -> Session | None:
         """Attribute further changes to `session`, and return the previous session."""
-        before, self.running = self.running, session
+        before, self.running_session = self.running_session, session
         return before
 
 

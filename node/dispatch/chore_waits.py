@@ -15,7 +15,7 @@ class ChoreWait(Wait):
     """Holds a request at the front of its client's backlog until `end` is called."""
 
     #: Without a limit, input from a client that keeps sending would pile up and cause evictions.
-    input_max_bytes = 64 * 1024
+    buffered_input_max_bytes = 64 * 1024
     survives_disconnect = True
 
     def __init__(
@@ -40,7 +40,7 @@ class ChoreWait(Wait):
             and session.kind not in (ClientKind.MASTER, ClientKind.REPLICA)
         )
 
-    def begin(self, args: list[bytes]) -> None:
+    def start_offset(self, args: list[bytes]) -> None:
         """Park the client."""
         self.session.backlog.insert(0, args)
         self._clients.park(self.session, self)

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from heapq import heappop, heappush
 
-from ..core import ALL_WRITES
+from ..core import DEPENDS_ON_ALL_WRITES
 from ..errors import CommandError
 from ..resp.stream import RequestStream
 from .acl.users import User
@@ -14,11 +14,11 @@ from .session import ClientFeature, ClientKind, Session, Wait
 class NoReply(ClientFeature):
     """CLIENT REPLY OFF or SKIP: the client gets no replies."""
 
-    __slots__ = ("left",)
+    __slots__ = ("replies_to_skip",)
 
     def __init__(self, left: int = 0) -> None:
         #: The number of replies left to suppress, including the current one. 0 means all.
-        self.left = left
+        self.replies_to_skip = left
 
     def needs_gate(self, session: Session) -> bool:
         """Return True, because the gate discards the replies."""
@@ -31,15 +31,15 @@ class Clients:
     def __init__(self, context: NodeContext, default_user: User) -> None:
         self._context = context
         #: The user that new clients start as.
-        self.default = default_user
+        self.default_user = default_user
         self.sessions: dict[int, Session] = {}
         #: Sessions that the runtime must process because they have output or changed state.
-        self.awake: list[Session] = []
+        self.ready_sessions: list[Session] = []
         #: The memory of the tracking table, which all clients share.
-        self.tracking_bytes = 0
+        self.tracking_table_bytes = 0
         self._next_id = 1
         #: The timeouts of waiting sessions: (Unix milliseconds, session ID, wait).
-        self._deadlines: list[tuple[int, int, Wait]] = []
+        self._wait_deadlines: list[tuple[int, int, Wait]] = []
 
     # --- connecting and disconnecting -------------------------------------------------------------
 
@@ -51,18 +51,18 @@ class Clients:
             self._context.config.proto_max_bulk_len,
             is_unauthenticated=not user.allows_unauthenticated,
         )
-        return Session(self._context, classify, self.awake, stream, user, number)
+        return Session(self._context, classify, self.ready_sessions, stream, user, number)
 
     def connect(
         self, classify: Callable[[Session], None], address: str, local_address: str
     ) -> Session:
         """Register a new client."""
-        session = self.new_session(classify, self.default, self._next_id)
+        session = self.new_session(classify, self.default_user, self._next_id)
         self._next_id += 1
         session.address, session.local_address = address, local_address
         self.sessions[session.id] = session
         self._context.request_stats.connections_total += 1
-        session.reclassify()
+        session.reevaluate_gating()
         return session
 
     def disconnect(self, session: Session) -> None:
@@ -70,7 +70,7 @@ class Clients:
         if self.sessions.pop(session.id, None) is None:
             return
         if session.wait is not None:
-            session.wait.release()
+            session.wait.on_release()
             session.wait = None
         if session.features:
             session.stop_all_features()
@@ -78,8 +78,8 @@ class Clients:
     def pop_ready_sessions(self) -> list[Session]:
         """Return and clear the sessions that the runtime must process, each only once."""
         # On a second visit, a finished client would be closed before its replies have been sent.
-        taken = [*dict.fromkeys(self.awake)]
-        self.awake.clear()
+        taken = [*dict.fromkeys(self.ready_sessions)]
+        self.ready_sessions.clear()
         return taken
 
     # --- waiting -----------------------------------------------------------------------------
@@ -90,8 +90,10 @@ class Clients:
         if wait.deadline_ms is not None:
             clock = self._context.clock
             # The system's time is rounded down, so the wait could end up to a millisecond early.
-            deadline_ms = wait.deadline_ms - clock.shift_ms + (1 if clock.is_system_clock else 0)
-            heappush(self._deadlines, (deadline_ms, session.id, wait))
+            deadline_ms = (
+                wait.deadline_ms - clock.test_time_shift_ms + (1 if clock.is_system_clock else 0)
+            )
+            heappush(self._wait_deadlines, (deadline_ms, session.id, wait))
         return b""
 
     def unpark(
@@ -107,34 +109,34 @@ class Clients:
             records.count_error(reply)
             reply = reply.encoded()
         session.wait = None
-        wait.release()
-        if wait.call is not None:
+        wait.on_release()
+        if wait.waiting_request is not None:
             # A blocking command is only counted when it completes.
-            command, args = wait.call
+            command, args = wait.waiting_request
             if command.accesses_data:
-                session.required_pass = ALL_WRITES
+                session.reply_depends_on_pass = DEPENDS_ON_ALL_WRITES
             command.statistics.failed += reply.startswith(b"-")
-            command.statistics.count_run(wait.nanoseconds, 1)
-            records.record_if_slow(session, command, args, wait.nanoseconds)
+            command.statistics.record_calls(wait.command_time_ns, 1)
+            records.record_if_slow(session, command, args, wait.command_time_ns)
         if reply and NoReply not in session.features:
             session.outbox.insert(len(session.outbox) if ahead is None else ahead, reply)
-        session.wake()
+        session.notify_runtime()
 
     def next_deadline_ms(self) -> int | None:
-        """Return the `Clock.steady_ms` of the next timeout, or None if there isn't one."""
-        while self._deadlines:
-            deadline_ms, session_id, wait = self._deadlines[0]
+        """Return the `Clock.unfrozen_now_ms` of the next timeout, or None if there isn't one."""
+        while self._wait_deadlines:
+            deadline_ms, session_id, wait = self._wait_deadlines[0]
             session = self.sessions.get(session_id)
             if session is not None and session.wait is wait:
                 return deadline_ms
-            heappop(self._deadlines)
+            heappop(self._wait_deadlines)
         return None
 
     def expire_waits(self) -> None:
         """End all waits that have timed out."""
-        now_ms = self._context.clock.steady_ms
+        now_ms = self._context.clock.unfrozen_now_ms
         while (deadline_ms := self.next_deadline_ms()) is not None and deadline_ms <= now_ms:
-            _, session_id, wait = heappop(self._deadlines)
+            _, session_id, wait = heappop(self._wait_deadlines)
             self.unpark(self.sessions[session_id], wait.on_timeout())
 
     def close_idle(self) -> None:
@@ -142,7 +144,7 @@ class Clients:
         timeout_s = self._context.config.timeout
         if not timeout_s:
             return
-        since_ms = self._context.clock.steady_ms - timeout_s * 1000
+        since_ms = self._context.clock.unfrozen_now_ms - timeout_s * 1000
         for session in list(self.sessions.values()):
             if (
                 session.last_request_ms < since_ms

@@ -8,7 +8,7 @@ from ...gossip.events import AssertionFailed
 from ...slots.hashing import SLOT_COUNT
 from ...slots.randomness import RandomGenerator
 from ..config import Config
-from ..core import Channels
+from ..core import Subscriptions
 from ..data.chores import Chores
 from ..data.clock import Clock
 from ..data.collection_limits import CollectionLimits
@@ -50,30 +50,30 @@ class NodeContext:
         self.log = log
         self.rng = rng
         #: A monotonic clock in nanoseconds, to measure the run time of commands.
-        self.timer = timer
+        self.timer_ns = timer
         self.clock = clock
         #: The size limits of compact encodings, shared by all values.
-        self.limits = CollectionLimits()
+        self.encoding_limits = CollectionLimits()
         is_clustered = config.cluster_enabled
         database_count = config.cluster_databases if is_clustered else config.databases
-        self.keyspace = Keyspace(database_count, is_clustered, clock, rng, self.limits)
+        self.keyspace = Keyspace(database_count, is_clustered, clock, rng, self.encoding_limits)
         #: Returns the number of slots that the node owns. Replaced when the node joins a cluster.
         self.own_slot_count: Callable[[], int] = lambda: SLOT_COUNT
         #: Background work that runs between requests.
         self.chores = Chores(timer)
         self.chores.after_step = partial(self.keyspace.effects.deliver, is_one=False)
-        self.keyspace.packer.join(self.chores)
+        self.keyspace.packer.register_chore(self.chores)
         #: Defragments the pages in which keys are stored.
         self.defrag = Defrag(self.keyspace, self.chores, timer)
         self.compression = Compression(self.keyspace, self.chores, self.defrag, timer, log.warning)
         self.load_compressor = LoadCompressor(self.keyspace, self.compression, self.defrag, timer)
         #: Frees large objects in small steps.
-        self.garbage = self.keyspace.garbage = LazyFree(self.chores)
+        self.lazy_free = self.keyspace.lazy_free = LazyFree(self.chores)
         #: Filled in by `PubSub`.
-        self.channels = Channels()
+        self.subscriptions = Subscriptions()
         self.run_id = b"%040x" % rng.getrandbits(160)
         self.request_stats = RequestStats(clock, config.is_sensitive)
-        self.chores.record_latency = self.request_stats.latency.note
+        self.chores.record_latency = self.request_stats.latency.record_duration
         self.observers = Observers()
 
     def report_failed_assertion(self, event: AssertionFailed) -> None:

@@ -1,8 +1,8 @@
 """The gate, which checks requests between parsing and execution.
 
-The request loop runs most requests itself, as long as `Gate.can_skip` allows it. It passes the
-remaining requests to `Gate.run`, which performs all checks. `classify` determines which clients
-must always go through the gate.
+The request loop runs most requests itself, as long as `Gate.can_bypass` allows it. It passes the
+remaining requests to `Gate.check_and_run`, which performs all checks. `update_needs_gate`
+determines which clients must always go through the gate.
 
 The checks run in the same order as in Redis, because the order determines which error a client
 receives: command name, arity, authentication, permissions, routing, memory, disk, replicas, role,
@@ -14,11 +14,11 @@ from typing import Final
 
 from ...slots.hashing import key_slot
 from ..callbacks import do_nothing
-from ..core import ALL_WRITES, has_memory
+from ..core import DEPENDS_ON_ALL_WRITES, can_allocate_pages
 from ..errors import (
     NO_AUTH,
     NOT_ALLOWED_IN_MULTI,
-    REPLICA_KEYSPACE_ACCESS,
+    REPLICA_KEYSPACE_ACCESS_DENIED,
     CommandError,
     RedirectError,
     unknown_command,
@@ -35,11 +35,11 @@ from .checks import (
     SNAPSHOT_CHECK,
     Check,
     CheckStep,
-    ClusterAware,
+    ClusterAwareClient,
     CostRecorder,
-    Forward,
+    ForwardFunction,
     GateHooks,
-    Monitor,
+    MonitorCallback,
     PostponeCheck,
     disconnect_replica,
 )
@@ -63,7 +63,7 @@ _CHECKS_IN_REQUEST_LOOP: Final = frozenset({CheckStep.ROUTE, CheckStep.MEMORY})
 class NoTouch(ClientFeature):
     """CLIENT NO-TOUCH: the client's commands don't update the LRU or LFU data of keys."""
 
-    flags = "T"
+    client_list_flags = "T"
 
     def needs_gate(self, session: Session) -> bool:
         """Return True, because the gate suspends access tracking."""
@@ -77,16 +77,16 @@ class Gate(GateHooks):
         super().__init__(context.keyspace.effects)
         self._context = context
         self._clients = clients
-        self._records = context.request_stats
+        self._request_stats = context.request_stats
         #: All commands by their original names.
-        self.commands = build_commands()
+        self.commands_by_original_name = build_commands()
         #: The commands that clients can call, by upper-case name, after `rename-command`.
-        self.names = dict(self.commands)
-        #: Like `names`, but including the lowercase spellings, for the request loop.
-        self.commands_by_spelling: dict[bytes, Command] = {}
+        self.commands_by_name = dict(self.commands_by_original_name)
+        #: Like `commands_by_name`, but including the lowercase spellings, for the request loop.
+        self.commands_by_either_case: dict[bytes, Command] = {}
         #: One byte per slot, which is 1 if this node serves the slot. None outside cluster mode.
-        self.served: bytearray | None = None
-        #: Called after a change of `names`, `served_slots` or `slot_use`.
+        self.served_slots: bytearray | None = None
+        #: Called after a change of `commands_by_name`, `served_slots` or `slot_stats`.
         self.on_tables_changed: Callable[[], None] = do_nothing
         #: Whether to postpone requests before checking them, during a change of role or slot owner.
         self.postpones_before_checks = False
@@ -97,21 +97,21 @@ class Gate(GateHooks):
         self._write_checks: list[Check] = []
         self._state_checks: list[Check] = []
 
-    def open(self, parts: NodeParts) -> None:
+    def bind_commands(self, parts: NodeParts) -> None:
         """Bind the commands to the parts of the node, once all parts exist."""
-        for command in self.commands.values():
+        for command in self.commands_by_original_name.values():
             command.bind(parts)
-        self._spell()
+        self._rebuild_command_lookup()
 
-    def _spell(self) -> None:
-        self.commands_by_spelling = self.names | {
-            name.lower(): each for name, each in self.names.items()
+    def _rebuild_command_lookup(self) -> None:
+        self.commands_by_either_case = self.commands_by_name | {
+            name.lower(): each for name, each in self.commands_by_name.items()
         }
         self.on_tables_changed()
 
     # --- which clients go through the gate --------------------------------------------------------
 
-    def classify(self, session: Session) -> None:
+    def update_needs_gate(self, session: Session) -> None:
         """Determine whether all of a client's requests must go through the gate."""
         features = session.features
         is_special = (
@@ -123,19 +123,19 @@ class Gate(GateHooks):
             # The fast path for transactions would leave ASKING in effect after EXEC.
             or session.asking
         )
-        user = session.account
-        session.rights = None if user.is_unrestricted else user.unchecked
+        user = session.acl_user
+        session.rights = None if user.is_unrestricted else user.always_allowed_commands
         session.is_gated_only_by_multi = session.queue is not None and not is_special
         session.gated = session.queue is not None or is_special
 
-    def can_skip(
+    def can_bypass(
         self, session: Session, command: Command, args: list[bytes], omitted_checks: int = 0
     ) -> bool:
         """Return whether a request may run without the gate, ignoring the `omitted_checks` checks.
 
         Every shortcut must use this rule or its compiled twin, `can_skip_gate`.
         """
-        allowed_commands, served_slots = session.rights, self.served
+        allowed_commands, served_slots = session.rights, self.served_slots
         if session.gated and not omitted_checks & CLIENT_CHECK:
             return False
         if (
@@ -160,15 +160,15 @@ class Gate(GateHooks):
             return False
         return not session.db.budget.is_exceeded or bool(omitted_checks & MEMORY_CHECK)
 
-    def _classify_all(self) -> None:
+    def _update_needs_gate_for_all(self) -> None:
         for session in self._clients.sessions.values():
-            self.classify(session)
+            self.update_needs_gate(session)
 
-    def set_required(self, reason: CheckStep | str, enabled: bool) -> None:
+    def set_required_for_all(self, reason: CheckStep | str, enabled: bool) -> None:
         """Add or remove a reason why all clients must go through the gate."""
         if enabled != (reason in self._gating_reasons):
             self._gating_reasons ^= {reason}
-            self._classify_all()
+            self._update_needs_gate_for_all()
 
     def set_check(self, step: CheckStep, check: Check | None) -> None:
         """Set a check, or remove it with None."""
@@ -179,66 +179,66 @@ class Gate(GateHooks):
         self._write_checks = [*filter(None, self.checks[CheckStep.DISK : CheckStep.STALE])]
         self._state_checks = [*filter(None, self.checks[CheckStep.STALE :])]
         if step is CheckStep.RIGHTS:
-            self._classify_all()
+            self._update_needs_gate_for_all()
         elif step not in _CHECKS_IN_REQUEST_LOOP:
-            self.set_required(step, check is not None)
+            self.set_required_for_all(step, check is not None)
 
-    def set_route(self, route: Check | None, served_slots: bytearray | None) -> None:
+    def set_routing_check(self, route: Check | None, served_slots: bytearray | None) -> None:
         """Set the routing check; it is skipped for keys in a slot that `served_slots` marks."""
-        self.served = served_slots
+        self.served_slots = served_slots
         self.set_check(CheckStep.ROUTE, route)
         self.on_tables_changed()
 
-    def set_forward(self, forward: Forward) -> None:
+    def set_forwarder(self, forward: ForwardFunction) -> None:
         """Forward requests for other nodes instead of redirecting clients."""
-        self.forward = forward
+        self.forward_request = forward
 
-    def set_fast_forwarder(self, forwarder: Forward) -> None:
+    def set_fast_forwarder(self, forwarder: ForwardFunction) -> None:
         """Set the function that forwards simple requests to other nodes before routing."""
         self.fast_forwarder = forwarder
 
-    def set_postponement(self, postpone: PostponeCheck | None) -> None:
+    def set_postpone_check(self, postpone: PostponeCheck | None) -> None:
         """Set the function that postpones requests, or remove it with None."""
-        self.postpone = postpone
-        self.set_required("postponement", postpone is not None)
+        self.postpone_check = postpone
+        self.set_required_for_all("postponement", postpone is not None)
 
-    def set_monitor(self, monitor: Monitor | None) -> None:
+    def set_monitor(self, monitor: MonitorCallback | None) -> None:
         """Set the function that receives all executed requests, or remove it with None."""
-        self.monitor = monitor
-        self.set_required("monitor", monitor is not None)
+        self.monitor_callback = monitor
+        self.set_required_for_all("monitor", monitor is not None)
 
     def measure_command_sizes(self, enabled: bool) -> None:
         """Start or stop measuring the sizes of requests and replies, for COMMANDLOG."""
-        self.record_sizes = self._records.record_sizes if enabled else None
-        self.set_required("sizes", enabled)
+        self.record_commandlog_sizes = self._request_stats.record_if_large if enabled else None
+        self.set_required_for_all("sizes", enabled)
 
     def set_cost_recorder(self, record_cost: CostRecorder | None) -> None:
         """Set the HOTKEYS callback that receives each request's cost, or remove it with None."""
-        self.record_cost = record_cost
-        self.set_required("keys", record_cost is not None)
+        self.record_hotkeys_cost = record_cost
+        self.set_required_for_all("keys", record_cost is not None)
 
     def measure_slots(self, enabled: bool) -> None:
         """Start or stop measuring the cost of requests per slot, for CLUSTER SLOT-STATS."""
-        if enabled != (self.slot_use is not None):
-            self.slot_use = SlotStats() if enabled else None
+        if enabled != (self.slot_stats is not None):
+            self.slot_stats = SlotStats() if enabled else None
             self.on_tables_changed()
 
     # --- command lookup ---------------------------------------------------------------------------
 
-    def rename(self, old: bytes, new: bytes) -> str | None:
+    def rename_command(self, old: bytes, new: bytes) -> str | None:
         """Rename a command, or disable it if `new` is empty. Return an error message or None."""
         old, new = old.upper(), new.upper()
-        command = self.names.pop(old, None)
+        command = self.commands_by_name.pop(old, None)
         if command is None:
             return "No such command in rename-command"
-        if new in self.names:
+        if new in self.commands_by_name:
             return "Target command name already exists"
         if new:
-            self.names[new] = command
-        self._spell()
+            self.commands_by_name[new] = command
+        self._rebuild_command_lookup()
         return None
 
-    def resolve(self, command: Command, args: list[bytes]) -> Command:
+    def resolve_subcommand(self, command: Command, args: list[bytes]) -> Command:
         """Return the subcommand that a request calls, or the command itself."""
         if not command.subcommands:
             return command
@@ -253,9 +253,9 @@ class Gate(GateHooks):
             )
         return child
 
-    def find(self, name: bytes) -> Command | None:
+    def find_command(self, name: bytes) -> Command | None:
         """Look up a command by name, case-insensitively."""
-        return self.names.get(name) or self.names.get(name.upper())
+        return self.commands_by_name.get(name) or self.commands_by_name.get(name.upper())
 
     def find_or_reject(self, session: Session, args: list[bytes]) -> Command | None:
         """Return the command that a request calls, or raise an error if it's unknown.
@@ -263,7 +263,7 @@ class Gate(GateHooks):
         If the request looks like a cross-protocol scripting attack, disconnect the client and
         return None.
         """
-        command = self.find(args[0])
+        command = self.find_command(args[0])
         if command is not None:
             return command
         if args[0].lower() in (b"post", b"host:"):
@@ -281,7 +281,7 @@ class Gate(GateHooks):
 
     # --- the gate -------------------------------------------------------------------------------
 
-    def run(self, session: Session, command: Command, args: list[bytes]) -> bytes:
+    def check_and_run(self, session: Session, command: Command, args: list[bytes]) -> bytes:
         """Check a request, and run or queue it if all checks pass."""
         was_asking = session.asking
         try:
@@ -292,22 +292,26 @@ class Gate(GateHooks):
             return disconnect_replica(session, command, failure)
         finally:
             if was_asking and not session.asking:
-                session.reclassify()
+                session.reevaluate_gating()
 
     def _run(self, session: Session, command: Command, args: list[bytes]) -> bytes:
         command = self._resolve_and_check_arity(session, command, args)
         was_asking = session.asking
         # A script's declared flags apply to the command that runs it.
         checked = command.variant_for_request(args)
-        if self.postpones_before_checks and self.postpone and self.postpone(session, checked, args):
+        if (
+            self.postpones_before_checks
+            and self.postpone_check
+            and self.postpone_check(session, checked, args)
+        ):
             return b""
         if self.postpone_for_eviction is not None and self.postpone_for_eviction(
             session, checked, args
         ):
             return b""
         try:
-            if self._check(session, checked, args):
-                return self.finish_reply(session, b"")
+            if self._run_checks_or_forward(session, checked, args):
+                return self.reply_with_pending_pushes(session, b"")
         except CommandError as error:
             command.statistics.rejected += 1
             raise handle_rejected_request(session, error, command) from None
@@ -316,8 +320,8 @@ class Gate(GateHooks):
                 command.statistics.rejected += 1
                 raise handle_rejected_request(session, NOT_ALLOWED_IN_MULTI)
             session.queue.append((command, args))
-            return self.finish_reply(session, QUEUED)
-        if (self.postpone is not None and self.postpone(session, checked, args)) or (
+            return self.reply_with_pending_pushes(session, QUEUED)
+        if (self.postpone_check is not None and self.postpone_check(session, checked, args)) or (
             self.postpone_for_snapshot is not None
             and self.postpone_for_snapshot(session, checked, args)
         ):
@@ -326,16 +330,16 @@ class Gate(GateHooks):
             return b""
         # Invalidation messages for keys evicted by this request come before its reply.
         messages_before_reply = len(session.outbox)
-        reply = self.call(session, command, args)
+        reply = self.run_checked_command(session, command, args)
         if reply and session.kind is ClientKind.REPLICA:
             reply = disconnect_replica(session, command)
-        return self.finish_reply(session, reply, messages_before_reply)
+        return self.reply_with_pending_pushes(session, reply, messages_before_reply)
 
     def _resolve_and_check_arity(
         self, session: Session, command: Command, args: list[bytes]
     ) -> Command:
         try:
-            command = self.resolve(command, args)
+            command = self.resolve_subcommand(command, args)
         except CommandError as error:
             if len(args) < 2:
                 # Only the container is counted, because unknown subcommands have no counters.
@@ -347,13 +351,13 @@ class Gate(GateHooks):
         session.last_command = command
         return command
 
-    def _check(self, session: Session, command: Command, args: list[bytes]) -> bool:
+    def _run_checks_or_forward(self, session: Session, command: Command, args: list[bytes]) -> bool:
         """Run all checks, and return whether the request was forwarded to another node."""
         flags = command.flags
         if not (
             session.authenticated
             or Flag.NO_AUTH in flags
-            or self._clients.default.allows_unauthenticated
+            or self._clients.default_user.allows_unauthenticated
         ):
             # Once the default user's password is removed, existing clients don't need to
             # authenticate.
@@ -370,50 +374,50 @@ class Gate(GateHooks):
             try:
                 self.route(session, command, args)
             except RedirectError:
-                if self.forward is None or not _may_forward(session, command):
+                if self.forward_request is None or not _may_forward(session, command):
                     raise
                 # The other node performs the remaining checks.
-                return self.forward(session, command, args)
+                return self.forward_request(session, command, args)
         if self.evict is not None:
             self.evict(session, command, args)
-        elif self.on_out_of_memory is not None and not has_memory():
+        elif self.on_out_of_memory is not None and not can_allocate_pages():
             self.on_out_of_memory(session, command, args)
         for check in self._write_checks:
             check(session, command, args)
         only_listens = session.kind is ClientKind.REPLICA
         for feature in session.features.values():
-            feature.check(session, command)
+            feature.check_command_allowed(session, command)
             only_listens = only_listens or feature.is_listen_only
         for check in self._state_checks:
             check(session, command, args)
         # Test the flags last, because `&` on a Flag takes as long as everything else here.
         if only_listens and flags & _DATA_ACCESS_FLAGS:
-            raise REPLICA_KEYSPACE_ACCESS
+            raise REPLICA_KEYSPACE_ACCESS_DENIED
         return False
 
-    def call(self, session: Session, command: Command, args: list[bytes]) -> bytes:
+    def run_checked_command(self, session: Session, command: Command, args: list[bytes]) -> bytes:
         """Run a command that has passed its checks; count it, time it, and deliver its effects."""
-        effects, timer = self.effects, self._context.timer
-        dirty_before, offset_before = effects.dirty, effects.stream_offset
+        effects, timer = self.effects, self._context.timer_ns
+        dirty_before, offset_before = effects.dirty, effects.replication_offset
         database = session.db.index
         after_run = self.after_each_command
-        is_outermost = after_run is not None and self.running is None
+        is_outermost = after_run is not None and self.running_session is None
         if is_outermost:
-            self.running = session
+            self.running_session = session
         is_no_touch = NoTouch in session.features
         if is_no_touch:
             self._context.keyspace.pause_access_tracking(
                 Trait.IGNORES_NO_TOUCH not in command.traits
             )
         if command.accesses_data:
-            session.required_pass = ALL_WRITES
+            session.reply_depends_on_pass = DEPENDS_ON_ALL_WRITES
         statistics = command.statistics
         reply = b""
         started = timer()
         try:
             reply = command.function(session, args)
-            if self.record_sizes is not None:
-                self.record_sizes(session, command, args, reply)
+            if self.record_commandlog_sizes is not None:
+                self.record_commandlog_sizes(session, command, args, reply)
             return reply
         except CommandError:
             statistics.failed += 1
@@ -422,39 +426,39 @@ class Gate(GateHooks):
             elapsed = timer() - started
             wait = session.wait
             if wait is None:
-                statistics.count_run(elapsed, 1)
-                self._records.record_if_slow(session, command, args, elapsed)
+                statistics.record_calls(elapsed, 1)
+                self._request_stats.record_if_slow(session, command, args, elapsed)
             else:
-                wait.call, wait.nanoseconds = (command, args), elapsed
-            if self.slot_use is not None and not session.is_in_script:
-                self.slot_use.note(command, args, elapsed, len(reply))
-            if self.record_cost is not None and not session.is_in_script:
-                self.record_cost(command, args, elapsed, reply)
+                wait.waiting_request, wait.command_time_ns = (command, args), elapsed
+            if self.slot_stats is not None and not session.is_in_script:
+                self.slot_stats.record_request(command, args, elapsed, len(reply))
+            if self.record_hotkeys_cost is not None and not session.is_in_script:
+                self.record_hotkeys_cost(command, args, elapsed, reply)
             if is_no_touch:
                 self._context.keyspace.pause_access_tracking(False)
-            if self.monitor is not None and not command.flags & _HIDDEN_FROM_MONITOR_FLAGS:
-                self.monitor(session, args)
-            if effects.observed:
-                if effects.pending or effects.dirty != dirty_before:
-                    effects.settle(database, args, dirty_before)
-                    if effects.stream_offset != offset_before:
-                        session.written_offset = effects.stream_offset
-                if self.after_top_level_command is not None and not effects.depth:
+            if self.monitor_callback is not None and not command.flags & _HIDDEN_FROM_MONITOR_FLAGS:
+                self.monitor_callback(session, args)
+            if effects.has_consumers:
+                if effects.has_pending_effects or effects.dirty != dirty_before:
+                    effects.finish_command_and_deliver(database, args, dirty_before)
+                    if effects.replication_offset != offset_before:
+                        session.last_write_offset = effects.replication_offset
+                if self.after_top_level_command is not None and not effects.nesting_depth:
                     self.after_top_level_command()
             if after_run is not None:
                 after_run(session, command, args)
                 if is_outermost:
-                    self.running = None
+                    self.running_session = None
 
-    def finish_reply(self, session: Session, reply: bytes, ahead: int = 0) -> bytes:
+    def reply_with_pending_pushes(self, session: Session, reply: bytes, ahead: int = 0) -> bytes:
         """Return the client's output: the reply, then any push messages its command caused."""
-        no_reply = session.feature(NoReply)
+        no_reply = session.feature_state(NoReply)
         if no_reply is not None:
             reply = b""
-            if no_reply.left:
-                no_reply.left -= 1
-                if not no_reply.left:
-                    session.stop(NoReply)
+            if no_reply.replies_to_skip:
+                no_reply.replies_to_skip -= 1
+                if not no_reply.replies_to_skip:
+                    session.stop_feature(NoReply)
         if session.outbox:
             session.outbox.insert(ahead, reply)
             reply = b"".join(session.outbox)
@@ -479,4 +483,4 @@ def _may_forward(session: Session, command: Command) -> bool:
     RESTORE-ASKING must not be forwarded: it would return to the node that is sending the key, and
     deadlock there.
     """
-    return ClusterAware not in session.features and Flag.ASKING not in command.flags
+    return ClusterAwareClient not in session.features and Flag.ASKING not in command.flags

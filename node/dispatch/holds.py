@@ -46,8 +46,8 @@ class RequestHolds:
         self._pauses: dict[str, tuple[PauseMode, int]] = {}
         self._locked_keys: set[bytes] = set()
         #: Per slot: 1 during the handover to another node.
-        self._closed_slots = bytearray(SLOT_COUNT)
-        self._closed_slot_count = 0
+        self._held_slots = bytearray(SLOT_COUNT)
+        self._held_slot_count = 0
         self._holds_data_requests = self._holds_slots_before_checks = False
         self._is_expiry_suspended = False
         #: The waiting sessions and their requests.
@@ -57,43 +57,40 @@ class RequestHolds:
     def is_active(self) -> bool:
         """Whether any request may have to wait."""
         return bool(
-            self._pauses
-            or self._locked_keys
-            or self._closed_slot_count
-            or self._holds_data_requests
+            self._pauses or self._locked_keys or self._held_slot_count or self._holds_data_requests
         )
 
-    def _apply_changes(self) -> None:
+    def _update_gate_and_waiters(self) -> None:
         """Update the gate and the waiting clients after a change."""
         self._holds_slots_before_checks = (
-            self._holds_slots_before_checks and self._closed_slot_count > 0
+            self._holds_slots_before_checks and self._held_slot_count > 0
         )
         self._gate.postpones_before_checks = (
             self._holds_data_requests or self._holds_slots_before_checks
         )
-        self._gate.set_postponement(self._postpone if self.is_active else None)
+        self._gate.set_postpone_check(self._postpone if self.is_active else None)
         for session, request in [*self._waiting.items()]:
             if not self._must_wait(session, *request):
                 self._clients.unpark(session, b"")
 
     # --- pauses ------------------------------------------------------------------------------
 
-    def mode(self) -> PauseMode | None:
+    def strictest_pause_mode(self) -> PauseMode | None:
         """Return the strictest active pause mode, or None."""
-        now_ms = self._clock.steady_ms
+        now_ms = self._clock.unfrozen_now_ms
         modes = [mode for mode, until_ms in self._pauses.values() if until_ms > now_ms]
         return max(modes, default=None)
 
-    def longest(self) -> tuple[str, PauseMode, int] | None:
+    def longest_pause(self) -> tuple[str, PauseMode, int] | None:
         """Return the reason, mode and end time of the pause that ends last, or None."""
-        now_ms = self._clock.steady_ms
+        now_ms = self._clock.unfrozen_now_ms
         pauses = [(until, name, mode) for name, (mode, until) in self._pauses.items()]
         until_ms, reason, mode = max(pauses, default=(0, "", PauseMode.WRITE))
         return (reason, mode, until_ms) if until_ms > now_ms else None
 
     def is_paused_for(self, reasons: Collection[str]) -> bool:
         """Return whether a pause is active for any of these reasons."""
-        now_ms = self._clock.steady_ms
+        now_ms = self._clock.unfrozen_now_ms
         return any(
             until_ms > now_ms and reason in reasons
             for reason, (_, until_ms) in self._pauses.items()
@@ -106,8 +103,8 @@ class RequestHolds:
             mode, until_ms = max(mode, old[0]), max(until_ms, old[1])
         self._pauses[reason] = (mode, until_ms)
         # Expiration and eviction are also writes, so suspend them.
-        self._clock.pause(True)
-        self._apply_changes()
+        self._clock.set_clients_paused(True)
+        self._update_gate_and_waiters()
 
     def resume(self, reason: str) -> None:
         """End the pause for a reason."""
@@ -116,15 +113,15 @@ class RequestHolds:
 
     def on_tick(self, *, pause_ended: bool = False) -> None:
         """Resume the clients once no pause is active."""
-        if (self._pauses or pause_ended) and self.mode() is None:
+        if (self._pauses or pause_ended) and self.strictest_pause_mode() is None:
             self._pauses.clear()
-            self._clock.pause(self._is_expiry_suspended)
-            self._apply_changes()
+            self._clock.set_clients_paused(self._is_expiry_suspended)
+            self._update_gate_and_waiters()
 
     def suspend_expiry_and_eviction(self, is_suspended: bool) -> None:
         """Suspend or resume expiration and eviction, without postponing any requests."""
         self._is_expiry_suspended = is_suspended
-        self._clock.pause(is_suspended or bool(self._pauses))
+        self._clock.set_clients_paused(is_suspended or bool(self._pauses))
 
     # --- keys and slots ----------------------------------------------------------------------
 
@@ -136,37 +133,37 @@ class RequestHolds:
     def lock_keys(self, keys: Iterable[bytes]) -> None:
         """Postpone all requests for these keys, none of which may be locked already."""
         self._locked_keys.update(keys)
-        self._apply_changes()
+        self._update_gate_and_waiters()
 
     def unlock_keys(self, keys: Iterable[bytes]) -> None:
         """Unlock keys, and resume the clients that waited for them."""
         self._locked_keys.difference_update(keys)
-        self._apply_changes()
+        self._update_gate_and_waiters()
 
-    def is_slot_closed(self, slot: int) -> bool:
+    def is_slot_held(self, slot: int) -> bool:
         """Return whether a slot is being handed over."""
-        return bool(self._closed_slots[slot])
+        return bool(self._held_slots[slot])
 
-    def close_slots(self, slots: Iterable[int], *, before_checks: bool = False) -> None:
+    def hold_slots(self, slots: Iterable[int], *, before_checks: bool = False) -> None:
         """Postpone all requests for these slots."""
         self._holds_slots_before_checks = self._holds_slots_before_checks or before_checks
         for slot in slots:
-            self._closed_slot_count += not self._closed_slots[slot]
-            self._closed_slots[slot] = 1
-        self._apply_changes()
+            self._held_slot_count += not self._held_slots[slot]
+            self._held_slots[slot] = 1
+        self._update_gate_and_waiters()
 
-    def open_slots(self, slots: Iterable[int]) -> None:
+    def release_slots(self, slots: Iterable[int]) -> None:
         """Resume the requests for these slots."""
         for slot in slots:
-            self._closed_slot_count -= self._closed_slots[slot]
-            self._closed_slots[slot] = 0
-        self._apply_changes()
+            self._held_slot_count -= self._held_slots[slot]
+            self._held_slots[slot] = 0
+        self._update_gate_and_waiters()
 
     def hold_data_requests(self, is_held: bool) -> None:
         """Postpone or resume all requests for data, including any that would be rejected now."""
         if is_held != self._holds_data_requests:
             self._holds_data_requests = is_held
-            self._apply_changes()
+            self._update_gate_and_waiters()
 
     # --- the gate's callback ----------------------------------------------------------------------
 
@@ -191,22 +188,22 @@ class RequestHolds:
             for each, _ in effective_requests(session, command, args)
         ):
             return True
-        return self._is_paused(session, command) or self._uses_locked_key_or_closed_slot(
+        return self._is_paused(session, command) or self._uses_locked_key_or_held_slot(
             session, command, args
         )
 
     def _is_paused(self, session: Session, command: Command) -> bool:
-        mode = self.mode()
+        mode = self.strictest_pause_mode()
         return mode is PauseMode.ALL or (
             mode is PauseMode.WRITE
             and bool(effective_flags(session, command) & (Flag.WRITE | Flag.MAY_REPLICATE))
         )
 
-    def _uses_locked_key_or_closed_slot(
+    def _uses_locked_key_or_held_slot(
         self, session: Session, command: Command, args: list[bytes]
     ) -> bool:
         """Return whether the request may use a locked key or a closed slot."""
-        if not (self._locked_keys or self._closed_slot_count):
+        if not (self._locked_keys or self._held_slot_count):
             return False
         for each, request_args in effective_requests(session, command, args):
             if Flag.TOUCHES_ARBITRARY_KEYS in each.flags:
@@ -216,6 +213,6 @@ class RequestHolds:
                     return True
                 continue
             for key in each.key_finder(request_args):
-                if key in self._locked_keys or self._closed_slots[key_slot(key)]:
+                if key in self._locked_keys or self._held_slots[key_slot(key)]:
                     return True
         return False

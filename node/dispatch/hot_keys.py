@@ -12,7 +12,7 @@ from ...slots.keyspec import BeginIndex
 from .registry import Command
 
 _MAX_TRACKED_KEYS: Final = 1000
-_FIRST_ARGUMENT: Final = BeginIndex(1)
+_KEYS_BEGIN_AT_FIRST_ARG: Final = BeginIndex(1)
 
 
 class HotKeys:
@@ -28,10 +28,13 @@ class HotKeys:
         if len(lines) < 6 or not lines[0].startswith(b"*"):
             return
         command = find(lines[2])
-        if command is None or not command.spec.keys:
+        if command is None or not command.spec.key_specs:
             return
         # Ignore WATCH, which doesn't access the key. The live page uses it to probe nodes.
-        if command.spec.keys[0].begin != _FIRST_ARGUMENT or lines[2].upper() == b"WATCH":
+        if (
+            command.spec.key_specs[0].start_offset != _KEYS_BEGIN_AT_FIRST_ARG
+            or lines[2].upper() == b"WATCH"
+        ):
             return
         key = lines[4]
         self._counts[key] = self._counts.get(key, 0) + 1

@@ -23,7 +23,7 @@ class SpikeStats:
     #: The longest spike ever, even if it's no longer in the history.
     highest_ever_ms: int
     #: The mean number of seconds between two spikes; 0 if there was only one.
-    period_s: float
+    mean_interval_s: float
 
 
 class LatencyMonitor:
@@ -33,18 +33,18 @@ class LatencyMonitor:
         #: In milliseconds; 0 disables the monitor.
         self.threshold_ms = 0
         self._now_s = now_s
-        self._series: dict[str, deque[tuple[int, int]]] = {}
+        self._spikes_by_event: dict[str, deque[tuple[int, int]]] = {}
         self._highest_ms: dict[str, int] = {}
 
-    def watch(self, threshold_ms: int) -> None:
+    def set_threshold(self, threshold_ms: int) -> None:
         """Set the threshold; 0 disables the monitor."""
         self.threshold_ms = threshold_ms
 
-    def note(self, event: str, milliseconds: int) -> None:
+    def record_duration(self, event: str, milliseconds: int) -> None:
         """Record the duration of an event."""
         if not self.threshold_ms or milliseconds < self.threshold_ms:
             return
-        series = self._series.setdefault(event, deque(maxlen=HISTORY_LENGTH))
+        series = self._spikes_by_event.setdefault(event, deque(maxlen=HISTORY_LENGTH))
         now_s = self._now_s()
         if series and series[-1][0] == now_s:
             series[-1] = (now_s, max(series[-1][1], milliseconds))
@@ -55,16 +55,17 @@ class LatencyMonitor:
     def latest(self) -> list[tuple[str, int, int, int]]:
         """Return (name, time of latest spike, its duration, all-time maximum) for each event."""
         return [
-            (event, *series[-1], self._highest_ms[event]) for event, series in self._series.items()
+            (event, *series[-1], self._highest_ms[event])
+            for event, series in self._spikes_by_event.items()
         ]
 
     def history(self, event: str) -> list[tuple[int, int]]:
         """Return all stored spikes of an event."""
-        return list(self._series.get(event, ()))
+        return list(self._spikes_by_event.get(event, ()))
 
     def maybe_spike_stats(self, event: str) -> SpikeStats | None:
         """Return the statistics for an event, or None if it had no spikes."""
-        series = self._series.get(event)
+        series = self._spikes_by_event.get(event)
         if not series:
             return None
         durations = [duration_ms for _, duration_ms in series]
@@ -83,22 +84,22 @@ class LatencyMonitor:
 
     def all_spike_stats(self) -> list[SpikeStats]:
         """Return the statistics for all events that had spikes."""
-        found = (self.maybe_spike_stats(event) for event in self._series)
+        found = (self.maybe_spike_stats(event) for event in self._spikes_by_event)
         return [spikes for spikes in found if spikes is not None]
 
     def reset(self, events: list[str] | None = None) -> int:
         """Delete the spikes of some or all events, and return the number of events reset."""
         # An event that is named twice counts once.
-        named = self._series if events is None else dict.fromkeys(events)
-        chosen = [event for event in named if event in self._series]
+        named = self._spikes_by_event if events is None else dict.fromkeys(events)
+        chosen = [event for event in named if event in self._spikes_by_event]
         for event in chosen:
-            del self._series[event]
+            del self._spikes_by_event[event]
             del self._highest_ms[event]
         return len(chosen)
 
 
 _BAR_WIDTH: Final = 48
-_ROWS_MAX: Final = 80
+_GRAPH_ROWS_MAX: Final = 80
 
 
 def draw_spikes(spikes: SpikeStats, series: Sequence[tuple[int, int]], now_s: int) -> str:
@@ -108,7 +109,7 @@ def draw_spikes(spikes: SpikeStats, series: Sequence[tuple[int, int]], now_s: in
         f"(all time high {spikes.highest_ever_ms} ms)\n"
     )
     rows = [head, "-" * (_BAR_WIDTH + 32), "\n"]
-    for second, duration_ms in series[-_ROWS_MAX:]:
+    for second, duration_ms in series[-_GRAPH_ROWS_MAX:]:
         bar = "#" * max(1, duration_ms * _BAR_WIDTH // max(1, spikes.highest_ms))
         rows.append(f"{_format_age(now_s - second):>4} ago |{bar} {duration_ms} ms\n")
     return "".join(rows)

@@ -31,7 +31,7 @@ def _parameter_types(function: Callable[..., object], skip_count: int) -> dict[s
     return {name: function.__annotations__[name] for name in names}
 
 
-class PerNodeFunction:
+class FunctionBuiltFromParts:
     """A placeholder for a function that `make` creates from a node's parts when it's bound."""
 
     def __init__(self, make: Callable[..., Callable[..., Any]]) -> None:
@@ -71,7 +71,7 @@ class NodeParts:
         )
         return part_type(*map(self._by_type.__getitem__, part_types), *rest)
 
-    def call(self, function: Callable[..., T]) -> T:
+    def call_with_parts(self, function: Callable[..., T]) -> T:
         """Call a function that takes only parts as parameters."""
         return self.bind(function, 0)()
 
@@ -79,8 +79,8 @@ class NodeParts:
         """Bind parts to the parameters of `function`, skipping the first `skip_count`
         parameters.
         """
-        if isinstance(function, PerNodeFunction):
-            return self.call(function.factory)
+        if isinstance(function, FunctionBuiltFromParts):
+            return self.call_with_parts(function.factory)
         part_types = _parameter_types(function, skip_count)
         if not part_types:
             return function

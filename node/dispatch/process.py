@@ -66,7 +66,7 @@ class Process(Protocol):
         """The machine's total memory."""
 
     @property
-    def startup_bytes(self) -> int:
+    def startup_memory_bytes(self) -> int:
         """The memory used by the process before it contained any data."""
 
     def resident_bytes(self) -> int:
@@ -105,7 +105,7 @@ class StubProcess:
     polling_api = "none"
     compiler_version = "0.0.0"
     total_memory_bytes = 0
-    startup_bytes = 0
+    startup_memory_bytes = 0
 
     def resident_bytes(self) -> int:
         """Return 0, since the memory usage is unknown."""

@@ -10,12 +10,12 @@ from typing import Final
 REDACTED: Final = b"(redacted)"
 
 #: The options of MIGRATE that precede secrets, and the number of secrets.
-_MIGRATE_SECRET_COUNTS: Final = {b"AUTH": 1, b"AUTH2": 2}
+_MIGRATE_SECRET_ARG_COUNTS: Final = {b"AUTH": 1, b"AUTH2": 2}
 #: The position of MIGRATE's first option.
 _MIGRATE_FIRST_OPTION_INDEX: Final = 6
 
 
-def redacted(args: Sequence[bytes], is_sensitive: Callable[[str], bool]) -> Sequence[bytes]:
+def redact_request(args: Sequence[bytes], is_sensitive: Callable[[str], bool]) -> Sequence[bytes]:
     """Return the request with secrets redacted. `is_sensitive` detects secret directives."""
     finder = _SECRET_FINDERS.get(args[0].upper())
     if finder is None:
@@ -49,7 +49,7 @@ def _secret_indexes_in_migrate(
     while index < len(args):
         if args[index].upper() == b"KEYS":
             break  # The remaining arguments are keys, even if they look like options.
-        count = _MIGRATE_SECRET_COUNTS.get(args[index].upper(), 0)
+        count = _MIGRATE_SECRET_ARG_COUNTS.get(args[index].upper(), 0)
         indexes |= set(range(index + 1, index + 1 + count))
         index += 1 + count
     return indexes

@@ -19,8 +19,14 @@ from typing import Final
 
 from attrs import field, frozen
 
-from ...slots.keyspec import KeyFinder, KeySpec, compile_key_finder, key_range_for_core, one_key
-from ..core import CommandBase, CoreCommand, Statistics
+from ...slots.keyspec import (
+    KeyFinder,
+    KeySpec,
+    compile_key_finder,
+    key_range_for_core,
+    single_key_spec,
+)
+from ..core import CommandBase, CommandStats, CoreCommand
 from .parts import NodeParts
 from .visibility import may_reveal_data
 
@@ -34,13 +40,13 @@ CommandFunction = Callable[..., bytes]
 VariantSelector = Callable[..., "Command"]
 
 #: Common key specs for commands with a single key.
-READ_METADATA_KEY: Final = (one_key(1, "RO"),)
-READ_KEY: Final = (one_key(1, "RO", "ACCESS"),)
-INSERT_KEY: Final = (one_key(1, "RW", "INSERT"),)
-UPDATE_KEY: Final = (one_key(1, "RW", "UPDATE"),)
-READ_UPDATE_KEY: Final = (one_key(1, "RW", "ACCESS", "UPDATE"),)
-DELETE_KEY: Final = (one_key(1, "RW", "DELETE"),)
-READ_DELETE_KEY: Final = (one_key(1, "RW", "ACCESS", "DELETE"),)
+READ_KEY_WITHOUT_VALUE: Final = (single_key_spec(1, "RO"),)
+READ_KEY: Final = (single_key_spec(1, "RO", "ACCESS"),)
+INSERT_KEY: Final = (single_key_spec(1, "RW", "INSERT"),)
+UPDATE_KEY: Final = (single_key_spec(1, "RW", "UPDATE"),)
+READ_UPDATE_KEY: Final = (single_key_spec(1, "RW", "ACCESS", "UPDATE"),)
+DELETE_KEY: Final = (single_key_spec(1, "RW", "DELETE"),)
+READ_DELETE_KEY: Final = (single_key_spec(1, "RW", "ACCESS", "DELETE"),)
 
 #: Commands whose run time depends on the number of arguments count as fast up to this many.
 SHORT_REQUEST_MAX_ARGS: Final = 128
@@ -90,7 +96,7 @@ class Trait(IntEnum):
     SUBSCRIBES = auto()
     SUBSCRIBES_TO_PATTERNS = auto()
     #: Its keys are shard channels or cursors, which map to a slot but aren't stored in it.
-    SHARD_CHANNELS = auto()
+    KEYS_ONLY_FOR_ROUTING = auto()
     #: Sends keys to another node, so it must run on the node that currently has them.
     MIGRATES_KEYS = auto()
     #: Accesses or selects a database other than the currently selected one.
@@ -107,26 +113,26 @@ class Trait(IntEnum):
     LINEAR_IN_ARGS = auto()
     #: Missing keys are first loaded from their source, even for a write. Otherwise, INCR would
     #: start from 0.
-    READS_THROUGH = auto()
+    LOADS_MISSING_FROM_SOURCE = auto()
     #: Its changes to keys are written to the source's backing database.
-    CHANGES_STRING = auto()
+    WRITES_TO_SOURCE = auto()
     #: The row in the backing database must be deleted even if the key doesn't exist.
-    ALWAYS_DELETES = auto()
+    ALWAYS_DELETES_SOURCE_ROW = auto()
     #: Runs other commands. The client waits for the backing database once, after all of them.
-    RUNS_COMMANDS = auto()
+    RUNS_NESTED_COMMANDS = auto()
 
 
 #: Common combinations of the traits that sources use.
-READS_STRING: Final = (Trait.READS_THROUGH,)
-REPLACES_STRING: Final = (Trait.CHANGES_STRING,)
-EDITS_STRING: Final = (Trait.READS_THROUGH, Trait.CHANGES_STRING)
-RUNS_SCRIPT: Final = (Trait.READS_THROUGH, Trait.RUNS_COMMANDS)
+READS_STRING_TRAITS: Final = (Trait.LOADS_MISSING_FROM_SOURCE,)
+REPLACES_STRING_TRAITS: Final = (Trait.WRITES_TO_SOURCE,)
+EDITS_STRING_TRAITS: Final = (Trait.LOADS_MISSING_FROM_SOURCE, Trait.WRITES_TO_SOURCE)
+RUNS_SCRIPT_TRAITS: Final = (Trait.LOADS_MISSING_FROM_SOURCE, Trait.RUNS_NESTED_COMMANDS)
 
 _FLAG_BY_NAME: Final = {flag.name.lower(): flag for flag in Flag if flag.name}
 
 #: The ACL category implied by each group, where the names differ. Other categories are derived from
 #: the flags.
-_GROUP_CATEGORIES: Final = {
+_ACL_CATEGORY_BY_GROUP: Final = {
     "generic": "keyspace",
     "sorted-set": "sortedset",
     "transactions": "transaction",
@@ -145,7 +151,7 @@ ACL_CATEGORIES: Final = [
 ]
 
 
-def add_category(name: str) -> None:
+def add_acl_category(name: str) -> None:
     """Add an ACL category if it doesn't already exist."""
     if name not in ACL_CATEGORIES:
         ACL_CATEGORIES.append(name)
@@ -170,26 +176,29 @@ class CommandSpec:
     since: str
     arity: int
     flags: Flag
-    keys: tuple[KeySpec, ...]
-    args: str
+    key_specs: tuple[KeySpec, ...]
+    args_syntax: str
     complexity: str
     summary: str
     tips: tuple[str, ...]
     categories: tuple[str, ...]
     function: CommandFunction
-    in_core: CoreCommand | None
-    if_found: CoreCommand | None  # Core fast path with sources; replies if all keys exist.
+    core_implementation: CoreCommand | None
+    cache_hit_fast_path: (
+        CoreCommand | None
+    )  # Core fast path with sources; replies if all keys exist.
     #: The version that deprecated the command and its replacement, or None.
     deprecated: tuple[str, str] | None
-    variant: VariantSelector | None
+    variant_selector: VariantSelector | None
     traits: frozenset[Trait]
     #: How a request uses its keys (`acl.access`), if that depends on its options.
-    access: Callable[[Sequence[bytes]], int] | None
+    key_access_of_request: Callable[[Sequence[bytes]], int] | None
     #: Returns the positions of the database numbers in a request. None if the command only uses the
     #: selected database.
-    databases: Callable[[Sequence[bytes]], Iterable[int]] | None
-    #: Whether `Trait.READS_THROUGH` applies to a request, if that depends on its options.
-    needs_value: Callable[[Sequence[bytes]], bool] | None
+    db_arg_positions: Callable[[Sequence[bytes]], Iterable[int]] | None
+    #: Whether `Trait.LOADS_MISSING_FROM_SOURCE` applies to a request, if that depends on its
+    #: options.
+    needs_existing_value: Callable[[Sequence[bytes]], bool] | None
     subcommands: dict[str, "CommandSpec"] = field(factory=dict, eq=False, hash=False)
 
     # These properties are the same on every node, so they're only derived once.
@@ -206,7 +215,7 @@ class CommandSpec:
         return self.arity if self.arity >= 0 else 1 << 31
 
     @property
-    def fast_max_args(self) -> int:
+    def untimed_max_args(self) -> int:
         """The maximum number of arguments for which a request is always fast."""
         if self.subcommands or Flag.BLOCKING in self.flags:
             return 0  # A blocking command is only counted when it completes.
@@ -215,23 +224,23 @@ class CommandSpec:
         return SHORT_REQUEST_MAX_ARGS if Trait.LINEAR_IN_ARGS in self.traits else 0
 
     @property
-    def direct_max_args(self) -> int:
+    def ungated_max_args(self) -> int:
         """The maximum number of arguments for which the function is just called and timed."""
         is_plain = (
             bool(self.flags & (Flag.READONLY | Flag.WRITE))
             and not self.subcommands
-            and self.variant is None
+            and self.variant_selector is None
         )
-        return self.max_args if is_plain else self.fast_max_args
+        return self.max_args if is_plain else self.untimed_max_args
 
     @property
-    def can_queue(self) -> bool:
+    def can_queue_in_multi(self) -> bool:
         """Whether MULTI can queue the command without further checks."""
         return (
             not self.subcommands
             and Trait.NOT_QUEUED_IN_MULTI not in self.traits
             and Flag.NO_MULTI not in self.flags
-            and self.variant is None
+            and self.variant_selector is None
         )
 
     @property
@@ -248,17 +257,17 @@ class CommandSpec:
     def accesses_data(self) -> bool:
         """Whether the command's reply may reveal data that a client has written."""
         flags = self.flag_names()
-        return may_reveal_data(self.full_name, flags, bool(self.keys), bool(self.subcommands))
+        return may_reveal_data(self.full_name, flags, bool(self.key_specs), bool(self.subcommands))
 
     @cached_property
     def key_range(self) -> tuple[int, int, int]:
         """The positions of the first and last key, and the step; see `CommandBase`."""
-        return key_range_for_core(self.keys)
+        return key_range_for_core(self.key_specs)
 
     @cached_property
     def key_finder(self) -> KeyFinder | None:
         """A function that returns a request's keys, or None if the command has no keys."""
-        return compile_key_finder(self.keys) if self.keys else None
+        return compile_key_finder(self.key_specs) if self.key_specs else None
 
     def accepts_arg_count(self, count: int) -> bool:
         """Return whether `count` arguments, including the name, satisfy the arity."""
@@ -276,7 +285,7 @@ _DECLARED_COMMANDS: dict[str, CommandSpec] = {}
 @cache
 def _derive_acl_categories(group: str, flags: Flag, extra: str, *, bare: bool) -> tuple[str, ...]:
     names = {*extra.split()}
-    if not bare and (implied := _GROUP_CATEGORIES.get(group, group)):
+    if not bare and (implied := _ACL_CATEGORY_BY_GROUP.get(group, group)):
         names.add(implied)
     if Flag.WRITE in flags:
         names.add("write")
@@ -397,21 +406,21 @@ def command(
             since=documentation.since,
             arity=arity_of(syntax) if arity is None else arity,
             flags=own_flags,
-            keys=tuple(keys),
-            args=args,
+            key_specs=tuple(keys),
+            args_syntax=args,
             complexity=documentation.complexity,
             summary=function.__doc__.strip().splitlines()[0].rstrip("."),
             tips=documentation.tips,
             categories=_derive_acl_categories(own_group, own_flags, categories, bare=bare),
             function=function,
-            in_core=in_core,
-            if_found=if_found,
+            core_implementation=in_core,
+            cache_hit_fast_path=if_found,
             deprecated=documentation.deprecated,
-            variant=variant,
+            variant_selector=variant,
             traits=frozenset(traits) | (frozenset() if parent is None else parent.traits),
-            access=access,
-            databases=databases,
-            needs_value=needs_value,
+            key_access_of_request=access,
+            db_arg_positions=databases,
+            needs_existing_value=needs_value,
         )
         return function
 
@@ -464,18 +473,18 @@ class Command(CommandBase):
         self.full_name = spec.full_name
         self.flags, self.traits = spec.flags, spec.traits
         self.min_args, self.max_args = abs(spec.arity), spec.max_args
-        self.fast_max_args, self.direct_max_args = spec.fast_max_args, spec.direct_max_args
+        self.untimed_max_args, self.ungated_max_args = spec.untimed_max_args, spec.ungated_max_args
         self.first_key, self.last_key, self.key_step = spec.key_range
         self.keeps_asking = Trait.BEGINS_TRANSACTION in spec.traits
         self.is_exec = Trait.RUNS_TRANSACTION in spec.traits
         self.is_write = spec.is_write
-        self.can_queue = spec.can_queue
+        self.can_queue_in_multi = spec.can_queue_in_multi
         self.is_allowed_in_scripts = spec.is_allowed_in_scripts
         self.accesses_data = spec.accesses_data
-        self.function, self.in_core = spec.function, spec.in_core
-        self.variant_selector = spec.variant
+        self.function, self.core_implementation = spec.function, spec.core_implementation
+        self.variant_selector = spec.variant_selector
         self.key_finder = spec.key_finder
-        self.statistics = Statistics()
+        self.statistics = CommandStats()
         self.subcommands = {
             name.encode(): Command(child) for name, child in spec.subcommands.items()
         }
@@ -483,8 +492,8 @@ class Command(CommandBase):
     def bind(self, parts: NodeParts) -> None:
         """Bind the functions to the parts that they need."""
         self.function = parts.bind(self.spec.function, 2)
-        if self.spec.variant is not None:
-            self.variant_selector = parts.bind(self.spec.variant, 2)
+        if self.spec.variant_selector is not None:
+            self.variant_selector = parts.bind(self.spec.variant_selector, 2)
         for child in self.subcommands.values():
             child.bind(parts)
 

@@ -12,18 +12,18 @@ from typing import Final, Protocol
 from attrs import define, frozen
 
 from ..data.clock import Clock
-from ..errors import AlreadyCountedError, CommandError
+from ..errors import CommandError, CountedScriptCallError
 from .hot_keys import HotKeys
 from .latency import LatencyMonitor
-from .redaction import redacted
+from .redaction import redact_request
 from .registry import Command, Flag
 
 #: If the first word of an error is longer, it is not an error code.
 _ERROR_CODE_MAX_LENGTH: Final = 30
 #: Scripts can return arbitrary error codes. As in Redis 7.4, exceeding this many distinct codes
-#: replaces them all with `_TOO_MANY_CODES` until CONFIG RESETSTAT.
+#: replaces them all with `_ERRORSTATS_DISABLED_CODE` until CONFIG RESETSTAT.
 _ERROR_CODES_MAX: Final = 128
-_TOO_MANY_CODES: Final = "ERRORSTATS_DISABLED"
+_ERRORSTATS_DISABLED_CODE: Final = "ERRORSTATS_DISABLED"
 
 
 class CommandSender(Protocol):
@@ -52,7 +52,7 @@ class Certificate:
 
     serial: str
     #: Unix time.
-    expires_s: int
+    expires_at_s: int
 
 
 @define
@@ -95,7 +95,7 @@ class CommandLog:
             self._next_id,
             now_ms // 1000,
             duration_or_size,
-            self._truncate_args(redacted(args, self._is_sensitive)),
+            self._truncate_args(redact_request(args, self._is_sensitive)),
             session.address.encode(),
             session.name,
         )
@@ -124,10 +124,10 @@ class RequestStats:
 
     def __init__(self, clock: Clock, is_sensitive: Callable[[str], bool]) -> None:
         self._clock = clock
-        self.started_ms = clock.steady_ms
-        self.slow = CommandLog(is_sensitive)
-        self.large_requests = CommandLog(is_sensitive)
-        self.large_replies = CommandLog(is_sensitive)
+        self.started_ms = clock.unfrozen_now_ms
+        self.slow_log = CommandLog(is_sensitive)
+        self.large_request_log = CommandLog(is_sensitive)
+        self.large_reply_log = CommandLog(is_sensitive)
         self.latency = LatencyMonitor(lambda: clock.now_ms // 1000)
         #: Error replies by error code, for INFO errorstats.
         self.error_counts: dict[str, int] = {}
@@ -169,25 +169,25 @@ class RequestStats:
         Errors without a code count as `ERR`, so that clients cannot fill the table with arbitrary
         words.
         """
-        if isinstance(error, AlreadyCountedError):
+        if isinstance(error, CountedScriptCallError):
             return
         prefix, separator, _ = error.text.partition(b" ")
         is_code = separator and len(prefix) <= _ERROR_CODE_MAX_LENGTH
         code = prefix.decode("utf-8", "surrogateescape") if is_code else "ERR"
         self.error_total += 1
         counts = self.error_counts
-        if _TOO_MANY_CODES in counts:
+        if _ERRORSTATS_DISABLED_CODE in counts:
             return
         if code not in counts and len(counts) >= _ERROR_CODES_MAX:
             counts.clear()
-            code = _TOO_MANY_CODES
+            code = _ERRORSTATS_DISABLED_CODE
         counts[code] = counts.get(code, 0) + 1
 
     def record_if_slow(
         self, session: CommandSender, command: Command, args: list[bytes], nanoseconds: int
     ) -> None:
         """Add a slow command to the slow log and the latency history."""
-        slow = self.slow
+        slow = self.slow_log
         is_slow = 0 <= slow.threshold <= nanoseconds // 1000
         if nanoseconds < 1_000_000 and not is_slow:
             return
@@ -197,11 +197,11 @@ class RequestStats:
                 self.slow_count += 1
                 self.slow_total_us += microseconds
                 self.slowest_us = max(self.slowest_us, microseconds)
-        self.latency.note(
+        self.latency.record_duration(
             "fast-command" if Flag.FAST in command.flags else "command", nanoseconds // 1_000_000
         )
 
-    def record_sizes(
+    def record_if_large(
         self, session: CommandSender, command: Command, args: list[bytes], reply: bytes
     ) -> None:
         """Log a command if the request or the reply is large."""
@@ -211,8 +211,8 @@ class RequestStats:
         # A script's commands don't arrive over the network, but their replies use memory.
         input_bytes = 0 if session.is_in_script else encoded_request_size(args)
         for log, size_bytes in (
-            (self.large_requests, input_bytes),
-            (self.large_replies, len(reply)),
+            (self.large_request_log, input_bytes),
+            (self.large_reply_log, len(reply)),
         ):
             if 0 <= log.threshold <= size_bytes:
                 log.record(now_ms, size_bytes, args, session)

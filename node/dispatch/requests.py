@@ -8,7 +8,7 @@ With the pure-Python core, it handles all requests.
 
 from typing import Final
 
-from ..core import ALL_WRITES, Loop, can_get_memory, count_input_bytes
+from ..core import DEPENDS_ON_ALL_WRITES, Loop, can_get_memory, count_input_bytes
 from ..data.database import Database
 from ..errors import INTERNAL_ERROR, SYSTEM_OUT_OF_MEMORY, CommandError, ProtocolError
 from ..resp.encoder import error
@@ -20,7 +20,7 @@ from .gate import Gate
 from .registry import Command
 from .session import DRAINING, Session
 
-_JOIN_BYTES: Final = b"".join
+_CONCAT_BYTE_STRINGS: Final = b"".join
 #: Refresh the clock after this many consecutive calls of the same fast command.
 _CALLS_PER_CLOCK_READ: Final = 32
 #: The core's memory reserve is large enough for requests up to this size.
@@ -37,9 +37,9 @@ class RequestRunner:
     def __init__(self, context: NodeContext, gate: Gate, accounts: Accounts) -> None:
         self._config = context.config
         self._log = context.log
-        self._records = context.request_stats
+        self._request_stats = context.request_stats
         self._clock = context.clock
-        self._timer = context.timer
+        self._timer = context.timer_ns
         self._effects = context.keyspace.effects
         self._compression = context.compression
         self._gate = gate
@@ -48,52 +48,54 @@ class RequestRunner:
         gate.on_tables_changed = self._update_loop_tables
 
     def _update_loop_tables(self) -> None:
-        self.loop.use_commands(self._gate.names)
-        slot_stats = self._gate.slot_use
-        self.loop.use_slots(self._gate.served, None if slot_stats is None else slot_stats.counters)
+        self.loop.set_command_table(self._gate.commands_by_name)
+        slot_stats = self._gate.slot_stats
+        self.loop.set_served_slots(
+            self._gate.served_slots, None if slot_stats is None else slot_stats.counters
+        )
 
     # --- input -----------------------------------------------------------------------------------
 
     def receive(self, session: Session, data: bytes) -> bytes:
         """Process input from a client, and return the bytes to send, if any."""
-        session.last_request_ms = self._clock.steady_ms
-        self._records.input_bytes += len(data)
+        session.last_request_ms = self._clock.unfrozen_now_ms
+        self._request_stats.input_bytes += len(data)
         count_input_bytes(len(data))
         stream = session.stream
-        if stream.held or session.backlog or session.wait is not None:
+        if stream.held_input or session.backlog or session.wait is not None:
             stream.hold(data)
-            return self.proceed(session)
+            return self.run_backlog(session)
         if stream.exact_parser is not None or session.outbox:
-            requests = stream.read(data)
+            requests = stream.parse_requests(data)
             limit_bytes = self._config.client_query_buffer_limit
             if requests and sum(map(len, requests[0])) > limit_bytes:
                 # The limit also applies to a request that this input has just completed.
                 self._close_for_query_buffer_limit(session)
             session.backlog += requests
-            return self.proceed(session)
+            return self.run_backlog(session)
         reply = self.loop.run(session, data, session.reply_limit_bytes)
-        rest = self.loop.rest
+        rest = self.loop.unconsumed_bytes
         if rest or session.outbox:
-            return self.resume(session, reply, data[len(data) - rest :])
+            return self.resume_after_core(session, reply, data[len(data) - rest :])
         return reply
 
-    def resume(self, session: Session, reply: bytes, data: bytes) -> bytes:
+    def resume_after_core(self, session: Session, reply: bytes, data: bytes) -> bytes:
         """Continue where the core stopped, and return `reply` plus any further output."""
         self._save_unprocessed_input(session, reply, data)
         return self._finish_turn(session, [reply] if reply else [])
 
-    def proceed(self, session: Session) -> bytes:
+    def run_backlog(self, session: Session) -> bytes:
         """Run the requests in the session's backlog, unless the session is waiting."""
         return self._finish_turn(session, self._take_outbox(session))
 
     @staticmethod
     def _save_unprocessed_input(session: Session, reply: bytes, data: bytes) -> None:
         """Save the input that the core didn't process after producing `reply`."""
-        if data and len(reply) > session.turn_bytes:
+        if data and len(reply) > session.reply_bytes_per_turn_max:
             # The core only stopped because the turn ended, so it can process this input later.
-            session.stream.hold_first(data)
+            session.stream.hold_at_front(data)
         elif data:
-            session.backlog += session.stream.read(data)
+            session.backlog += session.stream.parse_requests(data)
 
     @staticmethod
     def _take_outbox(session: Session) -> list[bytes]:
@@ -104,26 +106,28 @@ class RequestRunner:
     def _finish_turn(self, session: Session, replies: list[bytes]) -> bytes:
         """Run the remaining requests, and handle protocol errors and input limits.
 
-        Once the replies exceed `turn_bytes`, further requests wait until the replies have been
-        sent.
+        Once the replies exceed `reply_bytes_per_turn_max`, further requests wait until the replies
+        have been sent.
         """
         stream = session.stream
-        free_bytes = session.turn_bytes - sum(map(len, replies))
+        free_bytes = session.reply_bytes_per_turn_max - sum(map(len, replies))
         while (
             free_bytes >= 0
-            and (session.backlog or stream.unread or stream.held)
+            and (session.backlog or stream.has_unparsed_input or stream.held_input)
             and session.wait is None
             and session.state < DRAINING
         ):
-            if session.backlog or stream.unread:
-                requests, session.backlog = session.backlog or stream.read(b""), []
+            if session.backlog or stream.has_unparsed_input:
+                requests, session.backlog = session.backlog or stream.parse_requests(b""), []
                 free_bytes = self._run_all(session, requests, replies, free_bytes)
             elif stream.exact_parser is not None:
-                session.backlog += stream.read(stream.take_held())
+                session.backlog += stream.parse_requests(stream.take_held())
             else:
                 data = stream.take_held()
                 reply = self.loop.run(session, data, session.reply_limit_bytes)
-                self._save_unprocessed_input(session, reply, data[len(data) - self.loop.rest :])
+                self._save_unprocessed_input(
+                    session, reply, data[len(data) - self.loop.unconsumed_bytes :]
+                )
                 replies.append(reply)
                 free_bytes -= len(reply)
         session.has_partial_request = stream.exact_parser is not None
@@ -137,12 +141,12 @@ class RequestRunner:
         if session.outbox:
             replies += session.outbox
             session.outbox.clear()
-        return replies[0] if len(replies) == 1 else _JOIN_BYTES(replies)
+        return replies[0] if len(replies) == 1 else _CONCAT_BYTE_STRINGS(replies)
 
     def _close_for_query_buffer_limit(self, session: Session) -> None:
         """Disconnect a client that has exceeded the query buffer limit."""
         self._log.warning(f"Closing client that reached max query buffer length: {session.address}")
-        self._records.input_limit_disconnections += 1
+        self._request_stats.input_limit_disconnections += 1
         session.close(after_reply=False)
 
     def _reject_if_out_of_memory(self, session: Session) -> None:
@@ -153,15 +157,15 @@ class RequestRunner:
         if can_get_memory(_MEMORY_COPIES_PER_REQUEST * session.stream.pending_bytes):
             return
         self._log.warning(f"Out of memory while reading a request from client {session.address}")
-        self._records.count_error(SYSTEM_OUT_OF_MEMORY)
-        session.stream.drop()
+        self._request_stats.count_error(SYSTEM_OUT_OF_MEMORY)
+        session.stream.discard_input()
         if not session.backlog and session.wait is None:
             session.outbox.append(SYSTEM_OUT_OF_MEMORY.encoded())
         session.close(after_reply=True)
 
     def _close_on_protocol_error(self, session: Session, failure: ProtocolError) -> None:
         """Report a protocol error to the client and close the connection."""
-        session.stream.drop()
+        session.stream.discard_input()
         self._log.verbose(f"{failure.text.decode('latin-1')} from client {session.address}")
         session.outbox.append(error(b"ERR " + failure.text))
         session.close(after_reply=True)
@@ -179,8 +183,8 @@ class RequestRunner:
         gate times potentially slow commands individually.
         """
         timer = self._timer
-        spellings, can_skip_gate = self._gate.commands_by_spelling, self._gate.can_skip
-        is_measured = self._gate.slot_use is not None
+        spellings, can_skip_gate = self._gate.commands_by_either_case, self._gate.can_bypass
+        is_measured = self._gate.slot_stats is not None
         previous: Command | None = None
         batch_count = calls_until_clock_read = 0
         earlier_requests = session.request_count
@@ -191,10 +195,10 @@ class RequestRunner:
             if (
                 command is None
                 or is_measured
-                or len(args) > command.fast_max_args
+                or len(args) > command.untimed_max_args
                 or not can_skip_gate(session, command, args)
             ):
-                reply, calls_until_clock_read = self.run_one(session, args), 0
+                reply, calls_until_clock_read = self.run_request(session, args), 0
             else:
                 if command is not previous or not calls_until_clock_read:
                     self._advance_clock()
@@ -203,14 +207,14 @@ class RequestRunner:
                 if command is not previous:
                     if batch_count and previous is not None:
                         now = timer()
-                        previous.statistics.count_run(now - started, batch_count)
+                        previous.statistics.record_calls(now - started, batch_count)
                         started, batch_count = now, 0
                     previous = command
                 session.last_command = command
                 if session.asking and not command.keeps_asking:
                     session.asking = False
                 batch_count += 1
-                reply = self._call(session, command, args)
+                reply = self._run_without_checks(session, command, args)
             if reply:
                 replies.append(reply)
                 free_bytes -= len(reply)
@@ -220,9 +224,9 @@ class RequestRunner:
                 session.backlog += requests[index + 1 :]
                 break
         if batch_count and previous is not None:
-            previous.statistics.count_run(timer() - started, batch_count)
+            previous.statistics.record_calls(timer() - started, batch_count)
         if session.request_count > earlier_requests:
-            self.loop.pipelines += 1
+            self.loop.pipeline_count += 1
             self.loop.pipelined_requests += session.request_count - earlier_requests
         return free_bytes
 
@@ -231,26 +235,26 @@ class RequestRunner:
 
         The clock is frozen during a script or transaction, even while other clients are served.
         """
-        if self._clock.is_system_clock and not self._effects.depth:
-            self._clock.catch_up()
+        if self._clock.is_system_clock and not self._effects.nesting_depth:
+            self._clock.refresh_time()
 
-    def _call(self, session: Session, command: Command, args: list[bytes]) -> bytes:
+    def _run_without_checks(self, session: Session, command: Command, args: list[bytes]) -> bytes:
         """Run a command that needs no further checks."""
         effects = self._effects
         dirty_before = effects.dirty
         if command.accesses_data:
-            session.required_pass = ALL_WRITES
+            session.reply_depends_on_pass = DEPENDS_ON_ALL_WRITES
         try:
             reply = command.function(session, args)
         except Exception as failure:
             reply = self.on_failure(session, command, args, failure)
-        if effects.observed and (effects.pending or effects.dirty != dirty_before):
+        if effects.has_consumers and (effects.has_pending_effects or effects.dirty != dirty_before):
             self.on_effects(session, args, dirty_before)
         return reply
 
     # --- callbacks from the core's loop -----------------------------------------------------------
 
-    def run_one(self, session: Session, args: list[bytes]) -> bytes:
+    def run_request(self, session: Session, args: list[bytes]) -> bytes:
         """Run a request that needs further checks. This method never raises."""
         if not args or session.state >= DRAINING:
             return b""
@@ -261,13 +265,13 @@ class RequestRunner:
                 and (reply := session.request_interceptor(args)) is not None
             ):
                 return reply
-            if session.on_ack is not None and len(args) == 3 and args[0].upper() == b"ACK":
-                session.on_ack(parse_integer(args[1]) or 0, parse_integer(args[2]) or 0)
+            if session.on_durable_ack is not None and len(args) == 3 and args[0].upper() == b"ACK":
+                session.on_durable_ack(parse_integer(args[1]) or 0, parse_integer(args[2]) or 0)
                 return b""
             command = self._gate.find_or_reject(session, args)
-            return b"" if command is None else self._gate.run(session, command, args)
+            return b"" if command is None else self._gate.check_and_run(session, command, args)
         except CommandError as failure:
-            self._records.count_error(failure)
+            self._request_stats.count_error(failure)
             return failure.encoded()
         except Exception as failure:
             return self._on_unexpected_exception(session, failure)
@@ -278,7 +282,7 @@ class RequestRunner:
         """Return the error reply for an exception in a command. A bug only fails that request."""
         if not isinstance(failure, CommandError):
             return self._on_unexpected_exception(session, failure)
-        self._records.count_error(failure)
+        self._request_stats.count_error(failure)
         command.statistics.failed += 1
         return failure.encoded()
 
@@ -287,22 +291,22 @@ class RequestRunner:
             self._log.warning(
                 f"Out of memory while running a command from client {session.address}"
             )
-            self._records.count_error(SYSTEM_OUT_OF_MEMORY)
+            self._request_stats.count_error(SYSTEM_OUT_OF_MEMORY)
             return SYSTEM_OUT_OF_MEMORY.encoded()
         self._log.exception(f"A command of client {session.address} failed", failure)
-        self._records.count_error(INTERNAL_ERROR)
+        self._request_stats.count_error(INTERNAL_ERROR)
         return INTERNAL_ERROR.encoded()
 
-    def on_slow(
+    def on_slow_command(
         self, session: Session, command: Command, args: list[bytes], nanoseconds: int
     ) -> None:
         """Add a slow command to the slow log and the latency history."""
-        self._records.record_if_slow(session, command, args, nanoseconds)
+        self._request_stats.record_if_slow(session, command, args, nanoseconds)
 
     def on_effects(self, session: Session, args: list[bytes], dirty_before: int) -> None:
         """Deliver a command's effects, and retry blocked clients."""
-        self._effects.settle(session.db.index, args, dirty_before)
-        session.written_offset = self._effects.stream_offset
+        self._effects.finish_command_and_deliver(session.db.index, args, dirty_before)
+        session.last_write_offset = self._effects.replication_offset
         self._gate.wake_blocked()
 
     def run_queued(self, session: Session, command: Command, args: list[bytes]) -> bytes:
@@ -310,25 +314,25 @@ class RequestRunner:
         if command.is_write:
             self._compression.compress_if_over_limit()
         if (
-            self._gate.can_skip(session, command, args, _CHECKED_BEFORE_EXEC)
-            and self._gate.slot_use is None
-            and len(args) <= command.fast_max_args
+            self._gate.can_bypass(session, command, args, _CHECKED_BEFORE_EXEC)
+            and self._gate.slot_stats is None
+            and len(args) <= command.untimed_max_args
         ):
             started = self._timer()
-            reply = self._call(session, command, args)
-            command.statistics.count_run(self._timer() - started, 1)
+            reply = self._run_without_checks(session, command, args)
+            command.statistics.record_calls(self._timer() - started, 1)
             return reply
         try:
             if self._gate.authorize is not None:
                 self._accounts.authorize_queued(session, command, args)
-            return self._gate.call(session, command, args)
+            return self._gate.run_checked_command(session, command, args)
         except CommandError as failure:
-            self._records.count_error(failure)
+            self._request_stats.count_error(failure)
             return failure.encoded()
         except Exception as failure:
             return self._on_unexpected_exception(session, failure)
 
-    def on_flood(self, session: Session) -> None:
+    def on_output_limit_exceeded(self, session: Session) -> None:
         """Disconnect a client whose replies exceed its limit."""
         session.reject_oversized_reply()
 
@@ -336,16 +340,18 @@ class RequestRunner:
         """Record a command that this client's script or transaction ran in the core."""
         self._effects.finish_command(session.db.index, args, -1)
 
-    def on_reply(self, session: Session, reply: bytes) -> bytes:
+    def output_after_transaction(self, session: Session, reply: bytes) -> bytes:
         """Return the output for a client whose transaction changed what it receives."""
-        return self._gate.finish_reply(session, reply)
+        return self._gate.reply_with_pending_pushes(session, reply)
 
-    def on_changes(self, sessions: list[Session], database: Database, encoded: bytes) -> None:
+    def propagate_core_commands(
+        self, sessions: list[Session], database: Database, encoded: bytes
+    ) -> None:
         """Propagate commands that these clients ran in the core, and report the changed keys."""
         effects = self._effects
         if encoded:
-            effects.propagate(database.index, encoded)
+            effects.propagate_encoded(database.index, encoded)
         for session in sessions:
-            session.written_offset = effects.stream_offset
-        if effects.touched:
+            session.last_write_offset = effects.replication_offset
+        if effects.touched_keys:
             effects.deliver(is_one=False)

@@ -11,7 +11,7 @@ from enum import Enum, IntEnum
 from typing import Any, ClassVar, Final, TypeVar
 
 from ..core import SessionBase
-from ..errors import REPLY_TOO_LONG
+from ..errors import NO_MEMORY_FOR_REPLY
 from ..resp.encoder import RESP2, RESP3, Resp2
 from ..resp.stream import RequestStream
 from .acl.users import User
@@ -23,7 +23,7 @@ from .registry import Command
 FORWARDER_CLIENT_NAME: Final = b"clustrio-forward"
 _UNLIMITED_BYTES: Final = 1 << 62
 #: Output that doesn't count toward the limits, because Redis holds it in a fixed per-client buffer.
-UNCOUNTED_OUTPUT_BYTES: Final = 16 * 1024
+OUTPUT_LIMIT_EXEMPT_BYTES: Final = 16 * 1024
 #: Maximum size of a reply in a script. Lua holds each reply twice: encoded and as values.
 _SCRIPT_REPLY_MAX_BYTES: Final = 128 * 1024 * 1024
 
@@ -63,11 +63,18 @@ class Wait:
     resources.
     """
 
-    __slots__ = ("call", "deadline_ms", "nanoseconds", "on_timeout", "reason", "release")
+    __slots__ = (
+        "command_time_ns",
+        "deadline_ms",
+        "on_release",
+        "on_timeout",
+        "reason",
+        "waiting_request",
+    )
 
     #: Stop reading from the connection once this much input is buffered. After that, a disconnect
     #: also goes unnoticed.
-    input_max_bytes: ClassVar[int] = sys.maxsize
+    buffered_input_max_bytes: ClassVar[int] = sys.maxsize
     #: Whether the client's pending requests still run if it disconnects while it's waiting.
     survives_disconnect: ClassVar[bool] = False
 
@@ -81,11 +88,11 @@ class Wait:
         self.reason = reason
         self.deadline_ms = deadline_ms
         self.on_timeout = on_timeout
-        self.release = release
+        self.on_release = release
         #: The waiting command and its run time, which are counted when the wait ends. None if the
         #: command hasn't run yet.
-        self.call: tuple[Command, list[bytes]] | None = None
-        self.nanoseconds = 0
+        self.waiting_request: tuple[Command, list[bytes]] | None = None
+        self.command_time_ns = 0
 
     def __lt__(self, other: "Wait") -> bool:
         # The timeout heap requires this method. The order of ties doesn't matter.
@@ -102,11 +109,11 @@ class ClientFeature:
     #: Whether the client only listens, like a replica: it must not access data, and may be idle.
     is_listen_only: ClassVar[bool] = False
     #: Whether the client is exempt from `maxmemory-clients`.
-    prevents_eviction: ClassVar[bool] = False
+    prevents_client_eviction: ClassVar[bool] = False
 
     @property
-    def flags(self) -> str:
-        """The letters that this feature adds to `flags` in CLIENT LIST."""
+    def client_list_flags(self) -> str:
+        """The letters that this feature adds to `client_list_flags` in CLIENT LIST."""
         return ""
 
     @property
@@ -118,10 +125,10 @@ class ClientFeature:
         """Return whether all of the client's requests must go through the gate."""
         return False
 
-    def check(self, session: "Session", command: Command) -> None:
+    def check_command_allowed(self, session: "Session", command: Command) -> None:
         """Raise an error if the client must not use a command now. Only called by the gate."""
 
-    def is_allowed(self, user: User) -> bool:
+    def is_allowed_for_user(self, user: User) -> bool:
         """Return whether a user whose permissions changed may still use this feature."""
         return True
 
@@ -136,27 +143,27 @@ class Session(SessionBase):
     """The state of one client."""
 
     __slots__ = (
-        "_classify",
         "_ready_sessions",
-        "account",
+        "_update_gating",
+        "acl_user",
         "address",
         "authenticated",
         "context",
         "created_ms",
         "features",
-        "held_stream_bytes",
+        "held_replication_bytes",
         "id",
         "kind",
+        "last_write_offset",
         "library_name",
         "library_version",
         "local_address",
         "name",
         "output_bytes",
         "request_interceptor",
-        "spooled_stream_bytes",
+        "spooled_replication_bytes",
         "transport",
         "uses_tls",
-        "written_offset",
     )
 
     def __init__(
@@ -171,7 +178,7 @@ class Session(SessionBase):
         self.context = context
         #: The gate's callback that decides whether all of this client's requests must go through
         #: it.
-        self._classify = classify
+        self._update_gating = classify
         #: All sessions that the runtime must process.
         self._ready_sessions = ready_sessions
         self.id = session_id
@@ -182,8 +189,9 @@ class Session(SessionBase):
         self.push_encoder: Resp2 = RESP2
         #: Whether all requests must go through the gate, and whether MULTI is the only reason.
         self.gated, self.is_gated_only_by_multi = True, False
-        #: `turn_bytes` limits the replies per turn. The runtime lowers it for its clients.
-        self.stream, self.turn_bytes = stream, _UNLIMITED_BYTES
+        #: `reply_bytes_per_turn_max` limits the replies per turn. The runtime lowers it for its
+        #: clients.
+        self.stream, self.reply_bytes_per_turn_max = stream, _UNLIMITED_BYTES
         self.has_partial_request = stream.exact_parser is not None
         #: Requests that arrived while the session was waiting.
         self.backlog: list[list[bytes]] = []
@@ -192,12 +200,12 @@ class Session(SessionBase):
         #: Output that the OS hasn't accepted yet, followed by the connection's totals.
         self.output_bytes = self.received_bytes = self.sent_bytes = self.request_count = 0
         #: For a replica that is receiving a snapshot: the size of the stream held back for it.
-        self.held_stream_bytes: int | None = None
+        self.held_replication_bytes: int | None = None
         #: For an online replica: the size of the stream that is waiting behind `output_bytes`.
-        self.spooled_stream_bytes = 0
+        self.spooled_replication_bytes = 0
         self.authenticated = user.allows_unauthenticated
         #: The user whose permissions apply.
-        self.account = user
+        self.acl_user = user
         #: The commands that the user may call with any arguments, or None for all commands.
         self.rights: frozenset[str] | None = None
         #: The socket's file descriptor, set by the runtime, and whether the core may currently use
@@ -206,7 +214,7 @@ class Session(SessionBase):
         self.name = self.library_name = self.library_version = b""
         self.address = self.local_address = ""
         self.kind = ClientKind.NORMAL
-        self.created_ms = self.last_request_ms = context.clock.steady_ms
+        self.created_ms = self.last_request_ms = context.clock.unfrozen_now_ms
         self.last_command: Command | None = None
         #: The value of a `ConnectionState`.
         self.state = OPEN
@@ -226,12 +234,18 @@ class Session(SessionBase):
         #: yet, -1: not frozen).
         self.is_in_script, self.script_time_us = False, 0
         #: Whether the client has any subscriptions, and the subscriptions of all clients.
-        self.is_subscribed, self.channels = False, context.channels
+        self.is_subscribed, self.channels = False, context.subscriptions
         self.wait: Wait | None = None
-        self.required_pass, self.held_reply_pass, self.held_reply_bytes, self.on_ack = 0, 0, 0, None
+        (
+            self.reply_depends_on_pass,
+            self.held_reply_pass,
+            self.held_reply_bytes,
+            self.on_durable_ack,
+        ) = 0, 0, 0, None
         #: The replication offset after the last write of this client.
-        self.written_offset = 0
-        #: The features that the client is using. Access them via `feature`, `start` and `stop`.
+        self.last_write_offset = 0
+        #: The features that the client is using. Access them via `feature`, `start_feature` and
+        #: `stop_feature`.
         self.features: dict[type[ClientFeature], ClientFeature] = {}
         #: The runtime's object for this client; not used here.
         self.transport: Any = None
@@ -244,16 +258,16 @@ class Session(SessionBase):
         return (
             not self.authenticated
             and self.stream.is_unauthenticated
-            and not self.account.allows_unauthenticated
+            and not self.acl_user.allows_unauthenticated
         )
 
     @property
-    def close_after_reply(self) -> bool:
+    def closes_after_reply(self) -> bool:
         """Whether the connection will be closed once its replies have been sent."""
         return self.state == DRAINING
 
     @property
-    def close_now(self) -> bool:
+    def is_closing_now(self) -> bool:
         """Whether the connection is closed, or will be without sending any more replies."""
         return self.state == CLOSED
 
@@ -261,14 +275,14 @@ class Session(SessionBase):
     def has_runnable_requests(self) -> bool:
         """Whether there are pending requests that are only waiting for the next turn."""
         is_ready = self.wait is None and self.state < DRAINING
-        return is_ready and bool(self.backlog or self.stream.held)
+        return is_ready and bool(self.backlog or self.stream.held_input)
 
     @property
     def unsent_bytes(self) -> int:
         """The size of all unsent output."""
-        if self.held_stream_bytes is not None:
-            return self.held_stream_bytes
-        return self.output_bytes + self.spooled_stream_bytes
+        if self.held_replication_bytes is not None:
+            return self.held_replication_bytes
+        return self.output_bytes + self.spooled_replication_bytes
 
     @property
     def reply_limit_bytes(self) -> int:
@@ -278,13 +292,15 @@ class Session(SessionBase):
     @property
     def output_free_bytes(self) -> int:
         """The remaining space under the client's hard output limit, or 0 for no limit."""
-        hard_bytes = self.context.config.output_limit(self.kind.value).hard_bytes
-        return max(hard_bytes + UNCOUNTED_OUTPUT_BYTES - self.output_bytes, 1) if hard_bytes else 0
+        hard_bytes = self.context.config.output_buffer_limit(self.kind.value).hard_bytes
+        return (
+            max(hard_bytes + OUTPUT_LIMIT_EXEMPT_BYTES - self.output_bytes, 1) if hard_bytes else 0
+        )
 
     def reject_oversized_reply(self) -> bytes:
         """Drop an oversized reply and disconnect the client. In a script, raise an error."""
         if self.is_in_script:
-            raise REPLY_TOO_LONG
+            raise NO_MEMORY_FOR_REPLY
         self.close_for_output_limit()
         return b""
 
@@ -297,23 +313,23 @@ class Session(SessionBase):
         self.context.request_stats.output_limit_disconnections += 1
         self.close(after_reply=False)
 
-    def feature(self, kind: type[F]) -> F | None:
+    def feature_state(self, kind: type[F]) -> F | None:
         """Return this client's state for a feature, or None if it isn't using the feature."""
         return self.features.get(kind)  # type: ignore[return-value]  # `cast` costs a call.
 
-    def start(self, feature: ClientFeature) -> None:
+    def start_feature(self, feature: ClientFeature) -> None:
         """Start using a feature, replacing any existing state for it."""
         self.features[type(feature)] = feature
         if self.gated or feature.needs_gate(self):
-            self.reclassify()
+            self.reevaluate_gating()
 
-    def stop(self, kind: type[ClientFeature]) -> None:
+    def stop_feature(self, kind: type[ClientFeature]) -> None:
         """Stop using a feature, if it's in use."""
         feature = self.features.pop(kind, None)
         if feature is not None:
             feature.on_stop(self)
             if self.gated:
-                self.reclassify()
+                self.reevaluate_gating()
 
     def stop_all_features(self) -> None:
         """Stop using all features, after a disconnect or RESET."""
@@ -323,7 +339,7 @@ class Session(SessionBase):
     def use_protocol(self, version: int) -> None:
         """Switch to RESP2 or RESP3."""
         self.encoder = self.push_encoder = RESP3 if version == 3 else RESP2
-        self.reclassify()
+        self.reevaluate_gating()
 
     def push(self, data: bytes) -> None:
         """Send output that is not a direct reply."""
@@ -332,13 +348,13 @@ class Session(SessionBase):
             self._ready_sessions.append(self)
         self.outbox.append(data)
 
-    def wake(self) -> None:
+    def notify_runtime(self) -> None:
         """Notify the runtime of new output or of a connection to be closed."""
         self._ready_sessions.append(self)
 
-    def reclassify(self) -> None:
+    def reevaluate_gating(self) -> None:
         """Make the gate reclassify this client after its state has changed."""
-        self._classify(self)
+        self._update_gating(self)
 
     def close(self, *, after_reply: bool) -> None:
         """Close the connection, now or after the reply; all further requests are ignored."""

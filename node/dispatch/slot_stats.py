@@ -14,7 +14,7 @@ _COUNTER_BYTES: Final = 8
 class SlotTotals(NamedTuple):
     """The totals of all slots, indexed by slot."""
 
-    nanoseconds: Sequence[int]
+    command_time_ns: Sequence[int]
     input_bytes: Sequence[int]
     output_bytes: Sequence[int]
 
@@ -38,7 +38,7 @@ class SlotStats:
             first = slot * _COUNTERS_PER_SLOT
             counters[first] = counters[first + 1] = counters[first + 2] = 0
 
-    def note(
+    def record_request(
         self, command: Command, args: Sequence[bytes], nanoseconds: int, output_bytes: int
     ) -> None:
         """Count a request, if it has keys."""

@@ -16,13 +16,13 @@ _REDIRECT_ERROR_PREFIXES: Final = (b"MOVED ", b"ASK ", b"TRYAGAIN ", b"CROSSSLOT
 class ClientWatchState(ClientFeature):
     """The watched keys of one session, and whether each existed at the time of WATCH."""
 
-    __slots__ = ("_keyspace", "_unregister", "is_dirty", "places", "remote_keys")
+    __slots__ = ("_keyspace", "_unregister", "existed_by_watched_key", "is_dirty", "remote_keys")
 
     def __init__(
         self, keyspace: Keyspace, unregister: Callable[["ClientWatchState"], None]
     ) -> None:
         self._keyspace, self._unregister = keyspace, unregister
-        self.places: dict[tuple[int, bytes], bool] = {}
+        self.existed_by_watched_key: dict[tuple[int, bytes], bool] = {}
         self.is_dirty = False
         #: Keys that are watched on another node, to which this one forwards requests.
         self.remote_keys: list[bytes] = []
@@ -30,14 +30,14 @@ class ClientWatchState(ClientFeature):
     @property
     def stored_name_count(self) -> int:
         """The number of watched keys."""
-        return len(self.places)
+        return len(self.existed_by_watched_key)
 
     @property
     def is_dirty_or_expired(self) -> bool:
         """Whether a watched key was changed, or has expired without being deleted yet."""
         if self.is_dirty:
             return True
-        for db_key, existed in self.places.items():
+        for db_key, existed in self.existed_by_watched_key.items():
             if existed and not self._key_exists(db_key):
                 return True
         return False
@@ -48,7 +48,7 @@ class ClientWatchState(ClientFeature):
 
     def on_flush(self, db_key: tuple[int, bytes]) -> None:
         """Handle a flush or swap. A key that is missing both before and after is unchanged."""
-        if self.places[db_key] or self._key_exists(db_key):
+        if self.existed_by_watched_key[db_key] or self._key_exists(db_key):
             self.is_dirty = True
 
     def on_stop(self, session: Session) -> None:
@@ -65,8 +65,8 @@ def discard_transaction(session: Session) -> None:
         # MULTI was the only reason for the gate, so the client needn't be classified again.
         session.gated = session.is_gated_only_by_multi = False
     else:
-        session.reclassify()
-    session.stop(ClientWatchState)
+        session.reevaluate_gating()
+    session.stop_feature(ClientWatchState)
 
 
 def handle_rejected_request(

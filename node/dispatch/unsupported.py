@@ -9,7 +9,7 @@ from typing import Final
 
 from ..errors import CommandError
 
-_NAMES_BY_REASON: Final = {
+_COMMAND_NAMES_BY_REASON: Final = {
     "native modules cannot be loaded": "MODULE LOAD, MODULE LOADEX, MODULE UNLOAD",
     "it has no script debugger": "SCRIPT DEBUG",
     "it has no import mode; copy data with REPLICAOF or `clustrio cluster import`": (
@@ -24,14 +24,14 @@ _NAMES_BY_REASON: Final = {
 }
 #: Maps each unsupported command to the reason.
 UNSUPPORTED_COMMANDS: Final[Mapping[str, str]] = {
-    name: reason for reason, names in _NAMES_BY_REASON.items() for name in names.split(", ")
+    name: reason for reason, names in _COMMAND_NAMES_BY_REASON.items() for name in names.split(", ")
 }
-_NAME_MAX_BYTES: Final = 32
+_COMMAND_NAME_MAX_BYTES: Final = 32
 
 
 def maybe_unsupported_error(args: Sequence[bytes]) -> CommandError | None:
     """Return the error for an unsupported command or subcommand, or None for any other."""
-    name = b" ".join(arg[:_NAME_MAX_BYTES] for arg in args).upper().decode("latin-1")
+    name = b" ".join(arg[:_COMMAND_NAME_MAX_BYTES] for arg in args).upper().decode("latin-1")
     reason = UNSUPPORTED_COMMANDS.get(name)
     if reason is None:
         return None

@@ -45,7 +45,7 @@ class ShardMessageReceiver(Protocol):
     shard_id: str
 
     @property
-    def promised(self) -> int:
+    def promised_term(self) -> int:
         """The highest term that this node has promised to follow."""
 
     @property
@@ -62,7 +62,7 @@ class ShardMessageReceiver(Protocol):
     def on_invited(self, shard_id: str) -> None:
         """Join the shard led by this node's primary, unless already a member of another shard."""
 
-    def step(self, sender: NodeId, message: Message) -> None:
+    def handle_message(self, sender: NodeId, message: Message) -> None:
         """Process a message from another member or the witness."""
 
 
@@ -91,7 +91,7 @@ class ShardBus:
         if self._context.observers:
             self._context.observers.notify(ShardMessageSent(shard_id, receiver, message))
         text = f"{shard_id} {encode_message(message)}"
-        self._cluster.command(SendShardMessage(receiver, text.encode()))
+        self._cluster.run_command(SendShardMessage(receiver, text.encode()))
 
     def send_to_shard(self, shard_id: str, message: BusMessage) -> None:
         """Send a message to the primary of another shard.
@@ -99,7 +99,7 @@ class ShardBus:
         The bus doesn't map durable shard IDs to nodes, so the message goes to all primaries.
         """
         state = self._cluster.core.state
-        for node in state.members():
+        for node in state.other_members():
             if node.is_primary and node is not state.myself:
                 self.send(node.node_id, message, shard_id)
 
@@ -125,7 +125,7 @@ class ShardBus:
         )
         is_ours = shard_id == shard.shard_id and not is_for_witness
         promised_term = (
-            shard.promised if is_ours else self._storage.witness_state(shard_id).promised
+            shard.promised_term if is_ours else self._storage.witness_state(shard_id).promised_term
         )
         newest_term = max(getattr(message, "term", 0), getattr(message, "promised", 0))
         if isinstance(message, Attach | Attached):
@@ -139,7 +139,7 @@ class ShardBus:
         elif isinstance(message, WitnessOffered):
             self.witness_offers.add(sender)
         elif is_ours or isinstance(message, HandoverReply | Claim):
-            shard.step(sender, message)
+            shard.handle_message(sender, message)
         elif isinstance(message, VoteRequest | WitnessUpdate):
             self._answer_as_witness(sender, shard_id, message)
 
@@ -156,7 +156,7 @@ class ShardBus:
         new, reply = handle_as_witness(witness_state, sender, message)
         if new != witness_state:
             self._storage.store_witness_state(shard_id, new)
-            self._cluster.save_notes()
+            self._cluster.save_extra_vars()
         if reply is not None:
             self.send(sender, reply, shard_id)
 
@@ -164,4 +164,4 @@ class ShardBus:
 def encode_ack(ack: Ack) -> bytes:
     """Encode a replica's `ACK term offset`, or return b"" while the replica is incomplete."""
     args = b"ACK", b"%d" % ack.term, b"%d" % ack.offset
-    return encode_command(args) if ack.is_complete else b""
+    return encode_command(args) if ack.is_log_complete else b""

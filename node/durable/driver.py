@@ -10,10 +10,10 @@ from typing import Final, Protocol
 from ...gossip.commands import BecomeShardPrimary
 from ...gossip.durable import messages
 from ...gossip.durable.core import Member
-from ...gossip.durable.encoding import encode_record, encode_slot_ranges
+from ...gossip.durable.encoding import encode_shard_config, encode_slot_ranges
 from ...gossip.durable.handover import served_slots
 from ...gossip.durable.membership_changes import ShardChange
-from ...gossip.durable.records import ConfigEntry, History, LogPosition, ShardConfig
+from ...gossip.durable.records import ConfigEntry, ConfigHistory, LogPosition, ShardConfig
 from ...gossip.durable.state import HardState
 from ...gossip.durable.turn import (
     EMPTY_OUTPUTS,
@@ -30,7 +30,7 @@ from ...gossip.durable.turn import (
 from ...gossip.events import AssertionFailed
 from ...gossip.messages import NodeId
 from ...gossip.storage import new_node_id
-from ..core.loop.held_replies import ReplyGuard
+from ..core.loop.held_replies import DurabilityGuard
 from ..data.propagation import encode_command
 from ..dispatch.context import NodeContext
 from ..persistence.status import Persistence
@@ -46,13 +46,13 @@ from .storage import ShardStorage
 SHARD_RECORD_PREFIX: Final = (b"CLUSTER", b"SYNCSLOTS", b"SHARD")
 
 
-class DrivenShard(ReplyGuard, Protocol):
+class ShardDriverPort(DurabilityGuard, Protocol):
     """The parts of `Shard` that a driver uses. They outlive the driver."""
 
     shard_id: str
-    is_linked: bool
+    is_replication_link_up: bool
     is_creating_shard: bool
-    config_entries: list[ConfigEntry]
+    unreported_shard_records: list[ConfigEntry]
     runtime: ShardRuntime
     slots: ShardSlots
     bus: ShardBus
@@ -72,7 +72,7 @@ class MemberDriver:
     def __init__(
         self,
         member: Member,
-        shard: DrivenShard,
+        shard: ShardDriverPort,
         context: NodeContext,
         persistence: Persistence,
         replication: Replication,
@@ -88,82 +88,86 @@ class MemberDriver:
         self._storage = storage
         self._runtime = shard.runtime
         self._slots = shard.slots
-        self._config_entries = shard.config_entries
-        self._now = context.clock.elapsed_ms
+        self._unreported_shard_records = shard.unreported_shard_records
+        self._now_ms = context.clock.read_monotonic_ms
         #: The shard records from a full sync that hasn't been written to the AOF yet.
-        self.unwritten_sync_history: History | None = None
+        self.unwritten_full_sync_records: ConfigHistory | None = None
         #: This primary's reply to the `Attach` that is being processed.
         self._attach_reply: messages.Attached | None = None
         #: Whether this primary's latest shard record is still uncommitted.
         self._has_uncommitted_record = False
         self._observers = context.observers
         #: The term and the offset of the last commit that the observers have seen.
-        self._observed_commit = 0, 0
+        self._last_reported_commit = 0, 0
 
     # --- the log ---------------------------------------------------------------------------------
 
     def report_new_log_data(self) -> None:
         """Report new log data to the member. Call this before the data is sent or acknowledged."""
         member, end = self.member, self._replication.offset
-        if self.unwritten_sync_history is not None or end <= member.state.end:
+        if self.unwritten_full_sync_records is not None or end <= member.state.log_end:
             return
-        config_entries = tuple(self._config_entries)
-        self._config_entries.clear()
-        self.apply_outputs(member.on_log_appended(end, config_entries, self._now()))
+        config_entries = tuple(self._unreported_shard_records)
+        self._unreported_shard_records.clear()
+        self.apply_outputs(member.on_log_appended(end, config_entries, self._now_ms()))
 
-    def on_written(self, offset: int) -> None:
+    def on_aof_written(self, offset: int) -> None:
         """Record that the log has been written to the AOF up to `offset`."""
         member = self.member
-        if self.unwritten_sync_history is not None:
-            config_entries = tuple(entry for entry in self._config_entries if entry.end <= offset)
-            history, self.unwritten_sync_history = (
-                (*self.unwritten_sync_history, *config_entries),
+        if self.unwritten_full_sync_records is not None:
+            config_entries = tuple(
+                entry for entry in self._unreported_shard_records if entry.end_offset <= offset
+            )
+            history, self.unwritten_full_sync_records = (
+                (*self.unwritten_full_sync_records, *config_entries),
                 None,
             )
-            del self._config_entries[: len(config_entries)]
-            self._persist_position_and_apply(member.replace(offset, history, self._now()))
-            if not self._shard.is_linked:
-                member.detach()
+            del self._unreported_shard_records[: len(config_entries)]
+            self._persist_position_and_apply(
+                member.on_log_replaced(offset, history, self._now_ms())
+            )
+            if not self._shard.is_replication_link_up:
+                member.on_replication_link_lost()
             return
         self.report_new_log_data()
-        if offset > member.state.written:
+        if offset > member.state.written_offset:
             self._persist_position_and_apply(
-                member.on_log_written(min(offset, member.state.end), self._now())
+                member.on_log_written(min(offset, member.state.log_end), self._now_ms())
             )
 
     def _persist_position_and_apply(self, outputs: Outputs) -> None:
         """Persist the log position, then apply the outputs that depend on it."""
         member = self.member
-        self._runtime.position_store.write(member.state.hard_state.position)
-        if self._shard.is_creating_shard and member.state.hard_state.position.term:
+        self._runtime.position_store.write(member.state.hard_state.min_log_position)
+        if self._shard.is_creating_shard and member.state.hard_state.min_log_position.term:
             self._shard.is_creating_shard = False
-            self.save(member.state.hard_state)
+            self.save_hard_state(member.state.hard_state)
         self.apply_outputs(outputs)
 
     def _append_shard_record(self, config: ShardConfig) -> None:
         """Write a shard record to the stream."""
         begin, old = self._replication.offset, self.member.state.config
-        args = (arg.encode() for arg in encode_record(config))
+        args = (arg.encode() for arg in encode_shard_config(config))
         data = encode_command((*SHARD_RECORD_PREFIX, b"%d" % begin, *args))
         entry = ConfigEntry(begin, begin + len(data), config)
         self._observers.notify(ShardRecordAppended(entry))
         self._shard.add_shard_record(entry)
-        self._replication.feed(data)
+        self._replication.append_to_stream(data)
         self._has_uncommitted_record = True
         self.report_new_log_data()
         self._slots.on_shard_record(old, config)
-        self._slots.serve(served_slots(self.member.state))
+        self._slots.set_served_slots(served_slots(self.member.state))
         self._persistence.files.flush_aof()
 
-    def begin_full_sync(self, history: History, end: int) -> None:
+    def begin_full_sync(self, history: ConfigHistory, end: int) -> None:
         """Prepare to replace the AOF with the result of a full sync, which is already in memory."""
-        self.unwritten_sync_history = history
-        self._config_entries.clear()
+        self.unwritten_full_sync_records = history
+        self._unreported_shard_records.clear()
         self.member.begin_reload()
         term = history[-1].config.version.term if history else 0
-        if LogPosition(term, end) < self.member.state.position:
+        if LogPosition(term, end) < self.member.state.log_position:
             # The snapshot may be missing writes that this member has acknowledged.
-            self.apply_outputs(self.member.mark_incomplete(self._now()))
+            self.apply_outputs(self.member.mark_log_incomplete(self._now_ms()))
 
     # --- the member's outputs ---------------------------------------------------------------------
 
@@ -177,36 +181,36 @@ class MemberDriver:
             return
         primary_state = member.state.primary_state
         if primary_state is None and member.state.primary_id is None:
-            self._replication.follow(*NO_PRIMARY_ADDRESS)
+            self._replication.replicate_from(*NO_PRIMARY_ADDRESS)
         if primary_state is not None:
-            if self._observers and primary_state.committed:
-                self._report_commit(member.state.term, primary_state.committed)
-            self._runtime.replies.release(primary_state.committed)
+            if self._observers and primary_state.commit_offset:
+                self._report_commit(member.state.term, primary_state.commit_offset)
+            self._runtime.held_replies.release_held_replies(primary_state.commit_offset)
             if self._has_uncommitted_record and member.is_config_committed:
                 self._has_uncommitted_record = False
-                self._runtime.run_tasks()
+                self._runtime.run_woken_tasks()
                 self._shard.request_tick()
 
     def _report_commit(self, term: int, offset: int) -> None:
-        if (term, offset) != self._observed_commit:
-            self._observed_commit = term, offset
+        if (term, offset) != self._last_reported_commit:
+            self._last_reported_commit = term, offset
             self._observers.notify(Committed(offset))
 
     def _execute_outputs(self, outputs: Outputs) -> None:
-        self._runtime.run_tasks()
-        if outputs.save is not None:
-            self.save(outputs.save)
+        self._runtime.run_woken_tasks()
+        if outputs.state_to_save is not None:
+            self.save_hard_state(outputs.state_to_save)
         assert outputs.truncate_at is None, "a log that diverges from its primary's is copied"
         for event in outputs.events:
-            self._on_event(event, outputs.append)
-        for send in outputs.send:
+            self._on_event(event, outputs.record_to_append)
+        for send in outputs.messages_to_send:
             self._send(send.receiver, send.message)
-        if outputs.append is not None:
-            self._append_shard_record(outputs.append)
+        if outputs.record_to_append is not None:
+            self._append_shard_record(outputs.record_to_append)
         if outputs.events and any(isinstance(each, AssertionFailed) for each in outputs.events):
-            self.apply_outputs(self.member.step_down(self._now()))
+            self.apply_outputs(self.member.step_down(self._now_ms()))
 
-    def save(self, hard_state: HardState) -> None:
+    def save_hard_state(self, hard_state: HardState) -> None:
         """Write the hard state to nodes.conf."""
         is_new, self._persistence.must_fsync_always = (
             not self._persistence.must_fsync_always,
@@ -215,8 +219,8 @@ class MemberDriver:
         if hard_state.requires_fsync and is_new:
             self._persistence.files.flush_aof()
         is_synced = hard_state.requires_fsync or self._context.config.appendfsync == "always"
-        self._storage.keep(hard_state, self._shard.shard_id, is_synced=is_synced)
-        self._cluster.save_notes()
+        self._storage.store_hard_state(hard_state, self._shard.shard_id, is_synced=is_synced)
+        self._cluster.save_extra_vars()
 
     def _on_event(self, event: Event, append: ShardConfig | None) -> None:
         log = self._context.log
@@ -228,20 +232,20 @@ class MemberDriver:
                 config = append or self.member.state.config
                 assert config is not None, "a term begins with a shard record"
                 if not self._shard.shard_id:
-                    self.join(new_node_id(self._context.rng))
+                    self.join_shard(new_node_id(self._context.rng))
                 log.notice(f"Durable shard: this node is the primary of term {term}.")
                 # Reset the held replies, because an earlier term may have reached higher offsets.
-                self._runtime.replies.hold(self._shard)
+                self._runtime.held_replies.set_reply_hold_guard(self._shard)
                 self._replication.become_primary()
-                self._cluster.command(BecomeShardPrimary(config.slots))
+                self._cluster.run_command(BecomeShardPrimary(config.slots))
             case SteppedDown(term):
                 log.warning(f"Durable shard: this node is no longer the primary of term {term}.")
-                self._runtime.replies.close_waiting_clients()
-                self._slots.moves.on_stepped_down()
+                self._runtime.held_replies.close_waiting_clients()
+                self._slots.migrations.on_stepped_down()
                 self._replication.disconnect_replicas()
-                self._replication.follow(*NO_PRIMARY_ADDRESS)
+                self._replication.replicate_from(*NO_PRIMARY_ADDRESS)
             case Disputed(slots, rivals):
-                self._slots.serve(served_slots(self.member.state))
+                self._slots.set_served_slots(served_slots(self.member.state))
                 if slots:
                     log.warning(
                         f"Durable shard: slots {encode_slot_ranges(slots)} also belong to the "
@@ -260,12 +264,12 @@ class MemberDriver:
                 log.warning(f"Durable shard: this primary is stepping down because {reason}.")
         self._cluster.update_health_if_changed()
 
-    def join(self, shard_id: str) -> None:
+    def join_shard(self, shard_id: str) -> None:
         """Join a shard: either a new one, or the shard of the primary that this node syncs from."""
         if shard_id != self._shard.shard_id:
             self._shard.shard_id = shard_id
-            self.member.name(self._cluster.core.node_id, shard_id)
-            self.save(self.member.state.hard_state)
+            self.member.set_node_and_shard_id(self._cluster.core.node_id, shard_id)
+            self.save_hard_state(self.member.state.hard_state)
 
     def _send(self, receiver: NodeId, message: messages.Message) -> None:
         match message:
@@ -273,14 +277,14 @@ class MemberDriver:
                 if self._observers:
                     sent = ShardMessageSent(self._shard.shard_id, receiver, message)
                     self._observers.notify(sent)
-                if self._replication.link is not None:
-                    self._replication.link.send_request(encode_ack(message))
+                if self._replication.primary_link is not None:
+                    self._replication.primary_link.send_request(encode_ack(message))
             case messages.Attach():
-                address = self._cluster.address_of(receiver)
+                address = self._cluster.replication_address_of(receiver)
                 if address is not None:
-                    self._replication.follow(address.host, address.port)
-                    if self._replication.link is not None:
-                        self._replication.link.update_connection()
+                    self._replication.replicate_from(address.host, address.port)
+                    if self._replication.primary_link is not None:
+                        self._replication.primary_link.reconnect_to_current_primary()
             case messages.Attached():
                 self._attach_reply = message
             case messages.HandoverOffer():
@@ -290,40 +294,42 @@ class MemberDriver:
 
     # --- requests to the member ------------------------------------------------------------------
 
-    def attach(self, sender: NodeId, request: messages.Attach) -> messages.Attached | None:
+    def attach_replica(self, sender: NodeId, request: messages.Attach) -> messages.Attached | None:
         """Return where a replica should resume the log, or None if this node isn't its primary."""
         self._attach_reply = None
-        self.step(sender, request)
+        self.handle_message(sender, request)
         return self._attach_reply
 
-    def step(self, sender: NodeId, message: messages.Message) -> None:
+    def handle_message(self, sender: NodeId, message: messages.Message) -> None:
         """Pass a message to the member."""
         self.report_new_log_data()
-        self.apply_outputs(self.member.step(sender, message, self._now()))
+        self.apply_outputs(self.member.step(sender, message, self._now_ms()))
 
     def change_membership(self, change: ShardChange) -> str | None:
         """Apply a membership change. Return the reason if it is rejected, otherwise None."""
         self.report_new_log_data()
-        rejection_reason, outputs = self.member.apply_change(change, self._now())
+        rejection_reason, outputs = self.member.apply_config_change(change, self._now_ms())
         self.apply_outputs(outputs)
         return rejection_reason
 
-    def check_slot_claim(self, node_id: NodeId) -> None:
+    def check_for_disputed_slots(self, node_id: NodeId) -> None:
         """Check whether another node's shard also lists some of our slots in its record."""
-        self.apply_outputs(self.member.check_slot_conflict(node_id, self._now()))
+        self.apply_outputs(self.member.check_slot_conflict(node_id, self._now_ms()))
 
-    def give(self, slots: int, shard_id: str, copy_id: str) -> str | None:
+    def hand_over_slots(self, slots: int, shard_id: str, copy_id: str) -> str | None:
         """Hand over slots to a shard that has copied their keys. Return the reason if rejected."""
         self.report_new_log_data()
-        rejection_reason, outputs = self.member.give(slots, shard_id, copy_id, self._now())
+        rejection_reason, outputs = self.member.hand_over_slots(
+            slots, shard_id, copy_id, self._now_ms()
+        )
         self.apply_outputs(outputs)
         return rejection_reason
 
-    def take_over(self, slots: int) -> None:
+    def force_takeover(self, slots: int) -> None:
         """Append a record that makes this node the only member. May lose acknowledged writes."""
         self.report_new_log_data()
         self._shard.is_creating_shard = self.member.state.config is None
-        self.apply_outputs(self.member.become_sole_member(slots, self._now()))
+        self.apply_outputs(self.member.become_sole_member(slots, self._now_ms()))
 
     def start_new_history(self) -> None:
         """Give the data a new origin, after a takeover that may have lost acknowledged writes.
@@ -331,4 +337,4 @@ class MemberDriver:
         Members that can't resume the log then set their keys aside, instead of trusting this node.
         """
         self._replication.invalidate_history()
-        self._replication.begin_branch()
+        self._replication.begin_history_branch()

@@ -44,14 +44,14 @@ class ShardLinks:
         self._replication = replication
         self._shard = shard
         #: On a primary: each replica's current link. Messages on older links are ignored.
-        self._links: dict[NodeId, Session] = {}
+        self._session_by_replica: dict[NodeId, Session] = {}
         #: On a replica: the primary's reply to `REPLCONF attach`.
         self._attach_reply: Attached | None = None
         self._data_is_invalid = False
 
     # --- the primary -----------------------------------------------------------------------------
 
-    def on_attach(self, session: Session, text: bytes) -> bytes:
+    def handle_attach_request(self, session: Session, text: bytes) -> bytes:
         """Handle `REPLCONF attach`, in which a replica reports where each term ends in its log."""
         shard = self._shard
         try:
@@ -62,39 +62,39 @@ class ShardLinks:
             raise CommandError(f"ERR Invalid REPLCONF attach: {failure}".encode()) from None
         if not (shard.is_primary and isinstance(message, Attach)):
             raise _NOT_PRIMARY_ERROR
-        old_link = self._links.get(node_id)
+        old_link = self._session_by_replica.get(node_id)
         if old_link is not None and old_link is not session:
             old_link.close(after_reply=False)
-        self._links[node_id] = session
-        self._replication.get_or_create_replica(session).attach(node_id)
-        session.on_ack = partial(self._on_ack, node_id, session)
-        attached = shard.driver.attach(node_id, message)
+        self._session_by_replica[node_id] = session
+        self._replication.get_or_create_replica(session).set_durable_member_id(node_id)
+        session.on_durable_ack = partial(self._on_ack, node_id, session)
+        attached = shard.driver.attach_replica(node_id, message)
         if attached is None:
             raise _NOT_PRIMARY_ERROR
         answer = encode_message(attached)
-        identity = self._replication.ids.identity.decode()
+        identity = self._replication.ids.replid.decode()
         return f"+{shard.shard_id} {identity} {answer}\r\n".encode()
 
     def may_sync(self, peer: ConnectedReplica) -> bool:
         """Return whether a peer may sync: it must be attached, or only request a snapshot."""
-        if not self._shard.is_enabled or peer.is_rdb_only:
+        if not self._shard.is_durable_mode_on or peer.is_rdb_only:
             return True
-        return self._links.get(peer.member_id) is peer.session
+        return self._session_by_replica.get(peer.durable_member_id) is peer.session
 
     def _on_ack(self, node_id: NodeId, session: Session, term: int, offset: int) -> None:
         """Record that a replica has written the log to its AOF up to `offset`."""
-        if self._links.get(node_id) is session:
-            self._shard.step(node_id, Ack(term, offset, True))
+        if self._session_by_replica.get(node_id) is session:
+            self._shard.handle_message(node_id, Ack(term, offset, True))
 
     # --- the replica -----------------------------------------------------------------------------
 
     @property
     def is_deposed(self) -> bool:
         """Whether clients still treat this node as a primary even though it no longer is one."""
-        return self._shard.is_deposed
+        return self._shard.is_deposed_primary
 
     @property
-    def _state(self) -> MemberState:
+    def _member_state(self) -> MemberState:
         member = self._shard.member
         if member is None or member.state.primary_id is None:
             raise LinkError("The durable shard has no primary yet")
@@ -103,11 +103,11 @@ class ShardLinks:
     @property
     def _needs_full_sync(self) -> bool:
         # An earlier full sync may have been loaded but not yet written to the AOF.
-        return self._data_is_invalid or self._shard.driver.unwritten_sync_history is not None
+        return self._data_is_invalid or self._shard.driver.unwritten_full_sync_records is not None
 
-    def expected_primary(self) -> str | None:
+    def expected_primary_id(self) -> str | None:
         """Return the node ID of the shard's primary, or None if it has none."""
-        return self._state.primary_id
+        return self._member_state.primary_id
 
     def attach_options(self) -> tuple[bytes, ...]:
         """Return the REPLCONF options to send before PSYNC, which only the primary accepts.
@@ -115,53 +115,59 @@ class ShardLinks:
         Raise LinkError if the shard has no primary.
         """
         self._shard.report_new_log_data()
-        state = self._state
-        ends = () if self._needs_full_sync else term_end_positions(state.history, state.end)
+        state = self._member_state
+        ends = (
+            () if self._needs_full_sync else term_end_positions(state.config_history, state.log_end)
+        )
         text = f"{state.node_id} {encode_message(Attach(state.term, ends))}"
         return b"primary-id", f"{state.primary_id}".encode(), b"attach", text.encode()
 
-    def on_attached(self, answer: bytes) -> tuple[bytes, int] | None:
+    def handle_attach_reply(self, answer: bytes) -> tuple[bytes, int] | None:
         """Return the replication ID and offset to resume from, or None to request a full sync."""
         shard_id, identity, text = _parse_attach_reply(answer)
         message = _maybe_parse_message(text)
         if not isinstance(message, Attached):
             raise LinkError("Unexpected reply to REPLCONF attach")
-        self._shard.driver.join(shard_id)
+        self._shard.driver.join_shard(shard_id)
         self._attach_reply = message
-        state = self._state
+        state = self._member_state
         self._shard.driver.member.mark_link_accepted()
-        if self._needs_full_sync or not message.offset or message.offset != state.end:
+        if (
+            self._needs_full_sync
+            or not message.resume_offset
+            or message.resume_offset != state.log_end
+        ):
             return None
-        return identity, message.offset + 1
+        return identity, message.resume_offset + 1
 
     def on_partial_resync(self) -> None:
         """Handle a partial resync. Raise LinkError if the primary has changed."""
-        self._shard.is_linked = True
-        self._report_attached()
-        if not self._state.is_attached:
+        self._shard.is_replication_link_up = True
+        self._pass_attach_reply_to_member()
+        if not self._member_state.is_attached:
             raise LinkError("The primary has changed in the meantime")
 
     def on_full_sync_started(self) -> None:
         """Handle the start of a full sync."""
         member = self._shard.driver.member
-        member.detach()
+        member.on_replication_link_lost()
         # Ignore the outputs: the `Attach` message that they request has already been sent.
-        member.request_full_sync(self._shard.now())
-        self._shard.is_linked = True
-        self._report_attached()
+        member.request_full_sync(self._shard.now_ms())
+        self._shard.is_replication_link_up = True
+        self._pass_attach_reply_to_member()
 
-    def _report_attached(self) -> None:
-        state = self._state
+    def _pass_attach_reply_to_member(self) -> None:
+        state = self._member_state
         assert state.primary_id is not None
         assert self._attach_reply is not None
-        self._shard.step(state.primary_id, self._attach_reply)
+        self._shard.handle_message(state.primary_id, self._attach_reply)
 
     def on_full_sync_loaded(self, offset: int) -> None:
         """Handle a snapshot that has been loaded and is about to replace the AOF.
 
         Raise LinkError if its shard records are invalid.
         """
-        text = self._persistence.loaded_metadata.get(SHARD_RECORDS_AUX_FIELD, b"")
+        text = self._persistence.loaded_aux_fields.get(SHARD_RECORDS_AUX_FIELD, b"")
         try:
             history = tuple(map(parse_shard_record, text.splitlines()))
         except ValueError as failure:
@@ -171,9 +177,9 @@ class ShardLinks:
 
     def on_link_lost(self) -> None:
         """Handle the loss of the replication link."""
-        self._shard.is_linked = False
+        self._shard.is_replication_link_up = False
         if self._shard.member is not None:
-            self._shard.member.detach()
+            self._shard.member.on_replication_link_lost()
 
     def on_data_flushed(self) -> None:
         """Record that the data in memory was dropped to make room for a full sync."""
@@ -183,7 +189,7 @@ class ShardLinks:
     def on_data_diverged(self) -> None:
         """Stop voting until a full sync completes, because the data no longer matches the log."""
         self._data_is_invalid = True
-        self._shard.mark_incomplete()
+        self._shard.mark_log_incomplete()
 
     def current_ack(self) -> bytes:
         """Return an ACK for the log written so far, or b"" if this replica can't
@@ -193,7 +199,7 @@ class ShardLinks:
         if member is None or not member.state.is_attached:
             return b""
         state = member.state
-        return encode_ack(Ack(state.term, state.written, state.has_data))
+        return encode_ack(Ack(state.term, state.written_offset, state.has_complete_data))
 
     def info_fields(self) -> list[tuple[str, int | str]]:
         """Return the shard's INFO fields, or an empty list if the node isn't in a durable shard."""
@@ -203,25 +209,25 @@ class ShardLinks:
         state, primary_state, config, now = (
             member.state,
             member.state.primary_state,
-            shard.config,
-            shard.now(),
+            shard.latest_shard_record,
+            shard.now_ms(),
         )
         fields: list[tuple[str, int | str]] = [
             ("durable", 1),
             ("durable_term", state.term),
             ("durable_members", 0 if config is None else len(config.members)),
             ("durable_member", int(config is not None and state.node_id in config.members)),
-            ("durable_log_term", state.position.term),
-            ("durable_log_offset", state.position.offset),
+            ("durable_log_term", state.log_position.term),
+            ("durable_log_offset", state.log_position.offset),
             ("durable_witness", int(config is not None and config.witness is not None)),
-            ("durable_incomplete", int(not state.has_data)),
+            ("durable_incomplete", int(not state.has_complete_data)),
         ]
         if primary_state is None or config is None:
             return fields
         return [
             *fields,
             ("durable_copies", member.count_in_sync_members(now)),
-            ("durable_committed_offset", primary_state.committed),
+            ("durable_committed_offset", primary_state.commit_offset),
             ("durable_held_replies", shard.held_reply_count),
             (
                 "durable_lease_ms",

@@ -77,8 +77,8 @@ class ShardMembers:
         self._pending_added_slots = 0
         #: The nodes that the planner wants removed, and its preferred witness, each with the time
         #: of the request. The planner repeats any request that still applies after a failover.
-        self._removal_requests: dict[NodeId, int] = {}
-        self._witness_requests: dict[NodeId, int] = {}
+        self._planner_removal_requests: dict[NodeId, int] = {}
+        self._planner_witness_requests: dict[NodeId, int] = {}
         #: The reason why the latest planner request was rejected.
         self.last_rejection_reason = ""
         context.config.on_change("cluster-durable", self._on_durable_config_change)
@@ -86,18 +86,21 @@ class ShardMembers:
     def _on_durable_config_change(self) -> str | None:
         """Apply CONFIG SET cluster-durable. Return an error message, or None on success."""
         shard = self._shard
-        if self._config.cluster_durable != shard.is_enabled and shard.slots.moves.is_active:
+        if (
+            self._config.cluster_durable != shard.is_durable_mode_on
+            and shard.slots.migrations.is_active
+        ):
             return (
                 "slots are being migrated; wait for the migration to finish, or use CLUSTER "
                 "CANCELSLOTMIGRATIONS"
             )
-        if self._config.cluster_durable == shard.is_enabled or shard.is_primary:
+        if self._config.cluster_durable == shard.is_durable_mode_on or shard.is_primary:
             # A primary leaves durable mode only after removing all other members; see `on_tick()`.
             return None
         if self._config.cluster_durable:
             if self._persistence.aof_state is not AofState.ON:
                 return "it needs appendonly yes"
-            shard.begin()
+            shard.start_offset()
             return None
         if shard.is_member:
             return "disable it on the primary of this shard first"
@@ -122,7 +125,7 @@ class ShardMembers:
     def on_tick(self) -> None:
         """Make the next pending membership change, if any."""
         self._ticks += 1
-        shard, config = self._shard, self._shard.config
+        shard, config = self._shard, self._shard.latest_shard_record
         member = shard.member
         self._cluster.core.set_shard_members(() if config is None else config.members)
         if member is None:
@@ -137,28 +140,28 @@ class ShardMembers:
             self._disable_durable_mode(config)
             return
         state = self._cluster.core.state
-        if state.manual is not None and state.manual.replica_id is not None:
+        if state.manual_failover is not None and state.manual_failover.replica_id is not None:
             # A manual failover to this replica is in progress, and clients are paused.
-            shard.resign(state.manual.replica_id)
+            shard.resign(state.manual_failover.replica_id)
             return
         my_slots = state.myself.slot_mask
         served = shard.served_slots
         rivals = filter(None, map(state.nodes.get, member.conflicting_primary_ids))
         if any(rival.shard_id == state.myself.shard_id for rival in rivals):
             # Otherwise, each claim on the bus would turn the other primary into a replica.
-            self._cluster.command(BecomeShardPrimary(served, needs_shard_id=True))
+            self._cluster.run_command(BecomeShardPrimary(served, needs_new_shard_id=True))
             return
         is_unknown = served & ~my_slots or state.myself.is_replica
         if is_unknown and shard.has_lease() and member.is_config_committed:
             # The bus doesn't assign these slots to this elected primary yet: they are new, or
             # another node claims them.
             for owner in [
-                each for each in state.owners.values() if each.slot_mask & served & ~my_slots
+                each for each in state.slot_owners.values() if each.slot_mask & served & ~my_slots
             ]:
-                shard.driver.check_slot_claim(owner.node_id)
-            self._cluster.command(BecomeShardPrimary(served))
+                shard.driver.check_for_disputed_slots(owner.node_id)
+            self._cluster.run_command(BecomeShardPrimary(served))
             return
-        self._pending_added_slots &= my_slots & ~config.retained_slots
+        self._pending_added_slots &= my_slots & ~config.slots_with_retained_keys
         if self._pending_added_slots:
             self._change_membership(
                 AddShardSlots(self._pending_added_slots),
@@ -167,7 +170,7 @@ class ShardMembers:
             return
         if any(
             self._advance_member_removal(each)
-            for each in self._removal_requests
+            for each in self._planner_removal_requests
             if each in config.members
         ):
             return
@@ -180,7 +183,7 @@ class ShardMembers:
         """Update the gossip core with the primary that this node replicates from."""
         known = self._cluster.core.state.myself.replica_of
         if state.is_attached and state.primary_id is not None and state.primary_id != known:
-            self._cluster.command(FollowShardPrimary(state.primary_id))
+            self._cluster.run_command(FollowShardPrimary(state.primary_id))
 
     def create_shard_if_ready(self, *, is_requested: bool = False) -> None:
         """Create a shard if this node is a primary in a healthy cluster and has never been in one.
@@ -190,7 +193,7 @@ class ShardMembers:
         """
         shard, state = self._shard, self._cluster.core.state
         member, myself = shard.member, state.myself
-        if member is None or shard.config is not None or not shard.may_create_shard:
+        if member is None or shard.latest_shard_record is not None or not shard.may_create_shard:
             return
         others = state.replicas_of(myself)
         is_ready = myself.is_primary and state.is_ok and all(node.is_linked for node in others)
@@ -198,14 +201,14 @@ class ShardMembers:
             self._log.notice(
                 "Durable shard: durable mode is now enabled, with this node as the first member."
             )
-            shard.driver.take_over(myself.slot_mask)
+            shard.driver.force_takeover(myself.slot_mask)
 
     def _update_replica_membership(self, node: Node) -> bool:
         """Add a replica as a member, or keep it as a learner. Return whether anything changed."""
-        node_id, config = node.node_id, self._shard.config
+        node_id, config = node.node_id, self._shard.latest_shard_record
         assert config is not None
         is_member = node_id in config.members
-        if node.flags & NodeFlag.NOFAILOVER or node_id in self._removal_requests:
+        if node.flags & NodeFlag.NOFAILOVER or node_id in self._planner_removal_requests:
             self._shard.driver.member.add_learner(node_id)
             return is_member and self._advance_member_removal(node_id)
         if is_member:
@@ -234,10 +237,10 @@ class ShardMembers:
         to respond.
         """
         state, witness = self._cluster.core.state, config.witness
-        offers, requested = self._shard.bus.witness_offers, self._witness_requests
+        offers, requested = self._shard.bus.witness_offers, self._planner_witness_requests
         if witness is not None:
             node = state.nodes.get(witness.node_id)
-            if node is None or node.is_failed or (is_urgent and node.inbound is None):
+            if node is None or node.is_failed or (is_urgent and node.inbound_link is None):
                 self._change_membership(SetWitness(None), "the witness has failed and was removed")
             elif witness.node_id in requested:
                 requested.clear()
@@ -248,7 +251,7 @@ class ShardMembers:
             return
         nodes = [
             node
-            for node in state.members()
+            for node in state.other_members()
             if node.shard_id != state.myself.shard_id and node.is_linked and not node.is_failing
         ]
         locations = [
@@ -276,14 +279,20 @@ class ShardMembers:
 
     # --- requests from the planner ----------------------------------------------------------------
 
-    def release(self, node_id: NodeId) -> None:
+    def release_member(self, node_id: NodeId) -> None:
         """Remove a member and temporarily avoid adding it back, so that it can leave the shard."""
-        self._removal_requests[node_id], self.last_rejection_reason = self._shard.now(), ""
+        self._planner_removal_requests[node_id], self.last_rejection_reason = (
+            self._shard.now_ms(),
+            "",
+        )
         self._shard.request_tick()
 
     def request_witness(self, node_id: NodeId) -> None:
         """Make a node the witness as soon as it accepts."""
-        self._witness_requests, self.last_rejection_reason = {node_id: self._shard.now()}, ""
+        self._planner_witness_requests, self.last_rejection_reason = (
+            {node_id: self._shard.now_ms()},
+            "",
+        )
         self._shard.bus.witness_offers.clear()
         self._shard.bus.send(node_id, WitnessWanted())
 
@@ -291,43 +300,48 @@ class ShardMembers:
         self, requests: dict[NodeId, int], timeouts: float
     ) -> dict[NodeId, int]:
         age_ms = timeouts * max(self._config.cluster_node_timeout, _PLANNER_REQUEST_MIN_TIMEOUT_MS)
-        return {each: at for each, at in requests.items() if self._shard.now() - at < age_ms}
+        return {each: at for each, at in requests.items() if self._shard.now_ms() - at < age_ms}
 
     def _expire_planner_requests(self) -> None:
-        if self._witness_requests:
-            self._witness_requests = self._unexpired_requests(self._witness_requests, 1)
-        if self._removal_requests:
-            state, config = self._cluster.core.state, self._shard.config
+        if self._planner_witness_requests:
+            self._planner_witness_requests = self._unexpired_requests(
+                self._planner_witness_requests, 1
+            )
+        if self._planner_removal_requests:
+            state, config = self._cluster.core.state, self._shard.latest_shard_record
             present = [node.node_id for node in state.replicas_of(state.myself)]
             present += config.members if config else ()
             # A node may leave up to half a timeout after the planner last saw it as released.
-            recent = self._unexpired_requests(self._removal_requests, 3)
-            self._removal_requests = {each: at for each, at in recent.items() if each in present}
+            recent = self._unexpired_requests(self._planner_removal_requests, 3)
+            self._planner_removal_requests = {
+                each: at for each, at in recent.items() if each in present
+            }
 
     @property
-    def is_changing(self) -> bool:
+    def is_membership_changing(self) -> bool:
         """Whether a shard record is uncommitted or a recent planner request is still pending."""
-        member, config = self._shard.member, self._shard.config
+        member, config = self._shard.member, self._shard.latest_shard_record
         if member is None or config is None or not self._shard.is_primary:
             return False
         is_due = any(
-            each in config.members for each in self._unexpired_requests(self._removal_requests, 1)
+            each in config.members
+            for each in self._unexpired_requests(self._planner_removal_requests, 1)
         )
-        return is_due or bool(self._witness_requests) or not member.is_config_committed
+        return is_due or bool(self._planner_witness_requests) or not member.is_config_committed
 
     def membership(self) -> DurableMembership:
-        shard, config = self._shard, self._shard.config
-        leaving = sorted(self._unexpired_requests(self._removal_requests, 2))
+        shard, config = self._shard, self._shard.latest_shard_record
+        leaving = sorted(self._unexpired_requests(self._planner_removal_requests, 2))
         known = DurableMembership(shard.shard_id, is_leaderless=shard.is_leaderless)
         if config is None:
-            return known._replace(released_ids=tuple(leaving))
+            return known._replace(non_member_replica_ids=tuple(leaving))
         is_certain = shard.member is not None and shard.member.is_config_committed
         released = tuple(each for each in leaving if is_certain and each not in config.members)
         return known._replace(
-            is_incomplete=shard.member is not None and shard.member.state.is_incomplete,
+            is_log_incomplete=shard.member is not None and shard.member.state.is_log_incomplete,
             member_ids=config.members,
             witness_id="" if config.witness is None else config.witness.node_id,
-            released_ids=released,
+            non_member_replica_ids=released,
             slot_count=shard.served_slots.bit_count() if is_certain else 0,
         )
 
@@ -335,8 +349,8 @@ class ShardMembers:
 
     def maybe_handle_request(self, request: Request) -> CommandResult | None:
         """Handle a request that behaves differently in a durable shard, or return None."""
-        shard, config = self._shard, self._shard.config
-        if not shard.is_enabled:
+        shard, config = self._shard, self._shard.latest_shard_record
+        if not shard.is_durable_mode_on:
             return None
         match request:
             case SetSlotMigrating() | SetSlotImporting() | SetSlotNode() | TakeSlots():
@@ -346,7 +360,7 @@ class ShardMembers:
                 return self._maybe_handle_slot_request(
                     requested, is_added=isinstance(request, AddSlots)
                 )
-            case FlushSlots() if config is not None and config.retained_slots:
+            case FlushSlots() if config is not None and config.slots_with_retained_keys:
                 return Refused(_ATOMIC_MIGRATION_ONLY_MESSAGE)
             case Replicate() | Reset() if self._may_have_acknowledged_writes():
                 return Refused(
@@ -365,17 +379,21 @@ class ShardMembers:
                     "Durable shard: CLUSTER FAILOVER TAKEOVER makes this node the only member. "
                     "Acknowledged writes that only other nodes have are lost."
                 )
-                shard.driver.take_over(config.slots)
+                shard.driver.force_takeover(config.slots)
                 shard.driver.start_new_history()
                 return Done()
             case Failover(force=True) if shard.member is not None:
-                shard.member.start_election(shard.now())
+                shard.member.start_election(shard.now_ms())
         return None
 
     def _maybe_handle_slot_request(self, slots: int, *, is_added: bool) -> CommandResult | None:
         """Handle CLUSTER ADDSLOTS and DELSLOTS."""
-        shard, config, state = self._shard, self._shard.config, self._cluster.core.state
-        if not is_added and config is not None and slots & config.retained_slots:
+        shard, config, state = (
+            self._shard,
+            self._shard.latest_shard_record,
+            self._cluster.core.state,
+        )
+        if not is_added and config is not None and slots & config.slots_with_retained_keys:
             if not shard.is_primary or slots & ~(config.slots & ~shard.served_slots):
                 return Refused(_ATOMIC_MIGRATION_ONLY_MESSAGE)
             rejection_reason = self._change_membership(
@@ -386,7 +404,7 @@ class ShardMembers:
         # shard is durable, which the bus doesn't reveal, because the shard would keep the slots
         # when it returns. ADDSLOTS would fail anyway, but it gets this message too because tools
         # display its error.
-        owners = [each for each in state.owners.values() if each.is_failing or not is_added]
+        owners = [each for each in state.slot_owners.values() if each.is_failing or not is_added]
         taken = sum(each.slot_mask for each in owners if each is not state.myself)
         if foreign := slots & taken & ~state.unclaimed_slots:
             return Refused(
@@ -398,22 +416,22 @@ class ShardMembers:
             self._pending_added_slots |= slots & ~state.assigned_slots
         return None
 
-    def leave_if_required(self, request: Request) -> bool:
+    def leave_if_request_requires(self, request: Request) -> bool:
         """Leave the shard if an accepted request requires it. Return whether the node left."""
         if not (isinstance(request, Replicate | Reset) and self._shard.shard_id):
             return False
         # If the old shard still lists this node, it treats it as a member that lost its disk.
-        self._shard.leave_and_reenable()
+        self._shard.leave_and_stay_durable()
         return True
 
     def _may_have_acknowledged_writes(self) -> bool:
         """Return whether this node may have acknowledged writes to keys that its shard
         still owns.
         """
-        config = self._shard.config
+        config = self._shard.latest_shard_record
         if config is None or not self._shard.is_member:
             return False
-        return bool(config.retained_slots) or self._shard.slots.moves.is_active
+        return bool(config.slots_with_retained_keys) or self._shard.slots.migrations.is_active
 
     def _try_forget_member(self, node_id: NodeId) -> str | None:
         if not self._shard.is_primary:

@@ -10,7 +10,7 @@ from ...gossip.core import GossipCore
 from ...gossip.durable.records import LogPosition
 from ...gossip.messages import NodeId
 from ..callbacks import do_nothing
-from ..core.loop.held_replies import ReplyGuard
+from ..core.loop.held_replies import DurabilityGuard
 from ..persistence.aof_positions import ShardStream
 from ..replication.replica import PrimaryAddress
 
@@ -22,29 +22,29 @@ class ClusterState(Protocol):
     #: Whether the shard currently lets requests through, as of the last `update_health_if_changed`.
     may_serve: bool
 
-    def command(self, request: Request) -> CommandResult:
+    def run_command(self, request: Request) -> CommandResult:
         """Run a command in the gossip core."""
 
-    def save_notes(self) -> None:
+    def save_extra_vars(self) -> None:
         """Write nodes.conf, and sync it."""
 
     def update_health_if_changed(self) -> None:
         """Start or stop serving requests, if the state of the shard requires it."""
 
-    def address_of(self, node_id: NodeId) -> PrimaryAddress | None:
+    def replication_address_of(self, node_id: NodeId) -> PrimaryAddress | None:
         """Return a node's replication address, or None if it is unknown."""
 
-    def resume_replication(self) -> None:
+    def restore_replication_role(self) -> None:
         """Restore the replication role that the cluster state assigns to this node."""
 
 
 class HeldReplies(Protocol):
     """Replies that are held until a replication offset is committed."""
 
-    def hold(self, guard: ReplyGuard | None) -> None:
+    def set_reply_hold_guard(self, guard: DurabilityGuard | None) -> None:
         """Start holding replies, or stop if `guard` is None. No replies may be held currently."""
 
-    def release(self, committed: int) -> None:
+    def release_held_replies(self, committed: int) -> None:
         """Send all replies that are waiting for an offset up to `committed`."""
 
     def close_waiting_clients(self) -> None:
@@ -61,7 +61,7 @@ class ShardAof(Protocol):
     def set_shard_stream(self, stream: ShardStream | None) -> None:
         """Start recording log positions for a shard that holds replies itself; None stops it."""
 
-    def note(self, text: bytes) -> None:
+    def write_annotation(self, text: bytes) -> None:
         """Write a durable shard annotation to the AOF."""
 
 
@@ -82,11 +82,11 @@ class PositionStore(Protocol):
 class ShardRuntime:
     """The runtime's objects that a durable shard uses."""
 
-    replies: HeldReplies
-    file: ShardAof
+    held_replies: HeldReplies
+    aof: ShardAof
     position_store: PositionStore
     #: Lets the tasks that the shard has woken run.
-    run_tasks: Callable[[], None]
+    run_woken_tasks: Callable[[], None]
 
 
 class _NullRuntime:
@@ -94,10 +94,10 @@ class _NullRuntime:
 
     held_reply_count = 0
 
-    def hold(self, guard: ReplyGuard | None) -> None:
+    def set_reply_hold_guard(self, guard: DurabilityGuard | None) -> None:
         """Do nothing."""
 
-    def release(self, committed: int) -> None:
+    def release_held_replies(self, committed: int) -> None:
         """Do nothing."""
 
     def close_waiting_clients(self) -> None:
@@ -106,7 +106,7 @@ class _NullRuntime:
     def set_shard_stream(self, stream: ShardStream | None) -> None:
         """Do nothing."""
 
-    def note(self, text: bytes) -> None:
+    def write_annotation(self, text: bytes) -> None:
         """Do nothing."""
 
     def read(self) -> tuple[LogPosition, bool]:
@@ -120,5 +120,5 @@ class _NullRuntime:
         """Do nothing."""
 
 
-#: Used until `Shard.connect()` is called, which never happens for in-memory nodes.
+#: Used until `Shard.attach_runtime()` is called, which never happens for in-memory nodes.
 NULL_SHARD_RUNTIME: Final = ShardRuntime(_NullRuntime(), _NullRuntime(), _NullRuntime(), do_nothing)

@@ -16,9 +16,9 @@ from attrs import evolve
 
 from ...gossip.durable import messages
 from ...gossip.durable.core import Member
-from ...gossip.durable.encoding import parse_number, parse_record
+from ...gossip.durable.encoding import parse_number, parse_shard_config
 from ...gossip.durable.handover import served_slots
-from ...gossip.durable.records import ConfigEntry, History, ShardConfig, truncate_history
+from ...gossip.durable.records import ConfigEntry, ConfigHistory, ShardConfig, truncate_history
 from ...gossip.durable.state import NEVER, HardState, Role
 from ...gossip.durable.turn import Outputs
 from ...gossip.messages import NodeId
@@ -28,13 +28,18 @@ from ..dispatch.context import NodeContext
 from ..dispatch.process import Process
 from ..persistence.aof_positions import PositionReader
 from ..persistence.status import Persistence
-from ..replication.replica import NO_PRIMARY_ADDRESS, ShardMember
+from ..replication.replica import NO_PRIMARY_ADDRESS, DurableReplicationHooks
 from ..replication.state import GET_ACK, Replication
 from .bus import ShardBus
 from .driver import SHARD_RECORD_PREFIX, MemberDriver
 from .ports import NULL_SHARD_RUNTIME, ClusterState, ShardRuntime
 from .slots import ShardSlots
-from .storage import ShardStorage, StillMemberError, parse_history, serialize_shard_record
+from .storage import (
+    DurableModeRequiredError,
+    ShardStorage,
+    parse_shard_history,
+    serialize_shard_record,
+)
 
 #: How long requests wait for a successor after this node resigns.
 _SUCCESSOR_TIMEOUT_MS: Final = 2_000
@@ -59,32 +64,32 @@ class Shard:
         self._replication = replication
         #: Returns the applied position in the replication stream, or None while data is being
         #: applied.
-        self.position = replication.stream_position
+        self.applied_position = replication.stream_position
         self.slots = slots
         self._cluster = cluster
         #: A monotonic clock that keeps running while the host is suspended.
-        self.now = context.clock.elapsed_ms
-        self.is_enabled = context.config.cluster_durable
+        self.now_ms = context.clock.read_monotonic_ms
+        self.is_durable_mode_on = context.config.cluster_durable
         # Raises ValueError if nodes.conf is corrupt.
         self._storage = ShardStorage(cluster.core.state.extra_vars, process.boot_id)
         self.bus = ShardBus(context, self._storage, self, cluster)
         #: None while durable mode is off, and until the data is loaded.
         self._driver: MemberDriver | None = None
         self.shard_id = self._storage.shard_id
-        self._links: ShardMember | None = None
+        self._replication_links: DurableReplicationHooks | None = None
         self.runtime = NULL_SHARD_RUNTIME
         #: Shard records added to the stream since the last call to `Member.on_log_appended()`.
-        self.config_entries: list[ConfigEntry] = []
+        self.unreported_shard_records: list[ConfigEntry] = []
         #: On a replica: whether the replication link is up, for either streaming or a full sync.
-        self.is_linked = False
+        self.is_replication_link_up = False
         #: Whether this node may create a shard, because it has never been in one or has left it.
         self.may_create_shard = False
         #: The deadline for a successor to take over after this node has resigned.
         self._successor_deadline_ms = NEVER
         #: When data last arrived from the primary, as of the last tick.
-        self._last_received_ms = 0
+        self._last_data_from_primary_ms = 0
         #: When this node was last the primary, or when it started.
-        self._last_primary_ms = self.now()
+        self._last_was_primary_ms = self.now_ms()
         #: Whether this node is creating a shard whose first record isn't in the AOF yet.
         self.is_creating_shard = False
         #: Requests an immediate `tick()`; see `set_tick_scheduler()`.
@@ -93,30 +98,30 @@ class Shard:
         context.config.on_change("appendfsync", self._on_appendfsync_change)
         context.config.on_change("maxmemory", self._warn_of_eviction)
         context.config.on_change("maxmemory-policy", self._warn_of_eviction)
-        if self.is_enabled:
-            slots.serve(0)
-            replication.follow(*NO_PRIMARY_ADDRESS)
-            persistence.position_reader = PositionReader(
+        if self.is_durable_mode_on:
+            slots.set_served_slots(0)
+            replication.replicate_from(*NO_PRIMARY_ADDRESS)
+            persistence.aof_position_reader = PositionReader(
                 is_member=self._storage.hard_state is not None
             )
         elif self.shard_id:
             # Otherwise, it would serve stale data as a primary and acknowledge writes that are
             # later lost.
-            raise StillMemberError
+            raise DurableModeRequiredError
         else:
             # From now on, the AOF is written without log positions.
             self._storage.clear_membership()
 
-    def connect(self, runtime: ShardRuntime) -> None:
+    def attach_runtime(self, runtime: ShardRuntime) -> None:
         """Attach the runtime. Call this before `start()`."""
         self.runtime = runtime
-        if self.is_enabled:
+        if self.is_durable_mode_on:
             self._hold_replies_and_log_positions()
 
-    def use(self, links: ShardMember) -> None:
+    def set_link_handler(self, links: DurableReplicationHooks) -> None:
         """Set the handler for the replication links."""
-        self._links = links
-        self._replication.member = links if self.is_enabled else None
+        self._replication_links = links
+        self._replication.durable_hooks = links if self.is_durable_mode_on else None
 
     def set_tick_scheduler(self, request_tick: Callable[[], None]) -> None:
         """Set the callback that schedules an immediate `tick()`."""
@@ -124,42 +129,42 @@ class Shard:
 
     def _hold_replies_and_log_positions(self) -> None:
         """Start holding replies and writing log positions to the AOF."""
-        self.runtime.file.set_shard_stream(self)
-        self.runtime.replies.hold(self)
+        self.runtime.aof.set_shard_stream(self)
+        self.runtime.held_replies.set_reply_hold_guard(self)
 
     # --- lifecycle --------------------------------------------------------------------------------
 
-    def begin(self) -> None:
+    def start_offset(self) -> None:
         """Enable durable mode on a running node. Its data may become a new shard's initial data."""
-        self.is_enabled, self._replication.member = True, self._links
-        self.slots.serve(0)
-        self._replication.follow(*NO_PRIMARY_ADDRESS)
+        self.is_durable_mode_on, self._replication.durable_hooks = True, self._replication_links
+        self.slots.set_served_slots(0)
+        self._replication.replicate_from(*NO_PRIMARY_ADDRESS)
         self._hold_replies_and_log_positions()
         self.start()
 
     def leave(self) -> None:
         """Disable durable mode and leave the shard."""
-        self.is_enabled, self._driver, self.shard_id = False, None, ""
-        self.config_entries.clear()
-        self.slots.serve(None)
+        self.is_durable_mode_on, self._driver, self.shard_id = False, None, ""
+        self.unreported_shard_records.clear()
+        self.slots.set_served_slots(None)
         self._storage.clear_membership()
-        self._cluster.save_notes()
-        self._persistence.must_fsync_always, self._replication.member = False, None
-        self.runtime.replies.hold(None)
-        self.runtime.file.set_shard_stream(None)
-        self._cluster.resume_replication()
+        self._cluster.save_extra_vars()
+        self._persistence.must_fsync_always, self._replication.durable_hooks = False, None
+        self.runtime.held_replies.set_reply_hold_guard(None)
+        self.runtime.aof.set_shard_stream(None)
+        self._cluster.restore_replication_role()
 
-    def leave_and_reenable(self) -> None:
+    def leave_and_stay_durable(self) -> None:
         """Leave the shard, but stay in durable mode, ready to join or create another shard."""
         self._context.log.notice("Durable shard: this node has left the shard.")
         self.leave()
-        self.begin()
+        self.start_offset()
 
-    def may_start(self, *, is_loaded: bool) -> bool:
+    def may_continue_startup(self, *, is_loaded: bool) -> bool:
         """Return whether startup may continue after the attempt to load data. If not, log why."""
         storage, positions, log = (
             self._storage,
-            self._persistence.position_reader,
+            self._persistence.aof_position_reader,
             self._context.log,
         )
         directory = self._context.config.appenddirname
@@ -167,7 +172,7 @@ class Shard:
             if not self.runtime.position_store.read()[1]:
                 # Without a stored position, we couldn't detect that repairing the AOF had truncated
                 # acknowledged writes.
-                self._save_as_incomplete()
+                self._persist_incomplete_flag()
             log.warning(
                 "Durable shard: cannot load the AOF (see above). If it is corrupt, move "
                 f"{directory} elsewhere and restart this node to sync from its primary. If you "
@@ -175,9 +180,9 @@ class Shard:
             )
         elif (
             positions
-            and positions.has_notes
+            and positions.has_shard_records
             and storage.hard_state is None
-            and not storage.promised
+            and not storage.last_promised_term
         ):
             log.warning(
                 "The AOF belongs to a member of a durable shard, but the cluster config file "
@@ -191,46 +196,50 @@ class Shard:
 
     def on_log_discarded(self) -> None:
         """Prepare to start without the corrupt AOF. The node won't vote until it has caught up."""
-        if self.is_enabled:
-            self._persistence.position_reader = None
-            self._save_as_incomplete()
+        if self.is_durable_mode_on:
+            self._persistence.aof_position_reader = None
+            self._persist_incomplete_flag()
 
-    def _save_as_incomplete(self) -> None:
+    def _persist_incomplete_flag(self) -> None:
         if (hard_state := self._storage.hard_state) is not None:
-            self._storage.hard_state = evolve(hard_state, is_incomplete=True)
-            self._storage.keep(self._storage.hard_state, self.shard_id, is_synced=False)
-            self._cluster.save_notes()
+            self._storage.hard_state = evolve(hard_state, is_log_incomplete=True)
+            self._storage.store_hard_state(self._storage.hard_state, self.shard_id, is_synced=False)
+            self._cluster.save_extra_vars()
 
     def start(self) -> None:
         """Start participating in the shard once the data is loaded."""
-        if not self.is_enabled:
+        if not self.is_durable_mode_on:
             return
-        end, history = self._loaded_log()
+        end, history = self._loaded_log_end_and_records()
         # Write a position that covers the entire AOF first. Once nodes.conf marks this node as a
         # member, only data that is covered by a position counts.
         self._replication.ensure_backlog()
         self._persistence.files.flush_aof()
         hard_state = self._storage.hard_state
         # A node that has left its shard remembers its last term, but has promised nothing since.
-        last_term = 0 if self.shard_id else self._storage.promised
+        last_term = 0 if self.shard_id else self._storage.last_promised_term
         self.may_create_shard = (
             hard_state is None
-            or hard_state.promised <= last_term
+            or hard_state.promised_term <= last_term
             or _was_creating_shard(hard_state)
         )
-        self._last_primary_ms = self.now()
+        self._last_was_primary_ms = self.now_ms()
         if hard_state is not None and self.shard_id:
             hard_state = evolve(
-                hard_state, position=max(hard_state.position, self.runtime.position_store.read()[0])
+                hard_state,
+                min_log_position=max(
+                    hard_state.min_log_position, self.runtime.position_store.read()[0]
+                ),
             )
         member = Member(
             self._cluster.core.node_id,
             self.shard_id,
-            self._timeout_ms,
+            self._node_timeout_ms,
             self._context.rng,
             self.slots,
-            self.now(),
-            hard_state=hard_state or HardState(self._storage.promised, is_incomplete=True),
+            self.now_ms(),
+            hard_state=hard_state
+            or HardState(self._storage.last_promised_term, is_log_incomplete=True),
             history=history,
             end=end,
             may_have_lost_tail=self._storage.has_machine_crashed,
@@ -244,54 +253,61 @@ class Shard:
             self._cluster,
             self._storage,
         )
-        self.driver.apply_outputs(member.start(self.now()))
+        self.driver.apply_outputs(member.start(self.now_ms()))
         self._warn_of_eviction()
 
     def _warn_of_eviction(self) -> None:
         config = self._context.config
-        if self.is_enabled and config.maxmemory and config.maxmemory_policy != "noeviction":
+        if self.is_durable_mode_on and config.maxmemory and config.maxmemory_policy != "noeviction":
             self._context.log.warning(
                 f"Durable shard: maxmemory-policy {config.maxmemory_policy} deletes acknowledged "
                 "writes when memory is full. Use noeviction to keep them."
             )
 
-    def _loaded_log(self) -> tuple[int, History]:
+    def _loaded_log_end_and_records(self) -> tuple[int, ConfigHistory]:
         """Return the end offset of the log loaded from the AOF, and its shard records."""
-        positions, self._persistence.position_reader = self._persistence.position_reader, None
-        if positions is None or positions.position is None:
+        positions, self._persistence.aof_position_reader = (
+            self._persistence.aof_position_reader,
+            None,
+        )
+        if positions is None or positions.last_stream_position is None:
             return 0, ()
-        end = positions.position.offset
-        self._replication.resume_from_position(positions.position)
+        end = positions.last_stream_position.offset
+        self._replication.resume_from_aof_position(positions.last_stream_position)
         # Ignore a previous shard's records, whose terms and offsets could be mistaken for the new
         # shard's.
-        return end, () if self._storage.has_foreign_log else parse_history(positions.notes, end)
+        return end, () if self._storage.has_former_shard_log else parse_shard_history(
+            positions.shard_records, end
+        )
 
     def on_node_id_changed(self, node_id: NodeId) -> None:
         """Handle a change of this node's ID."""
         if self.member is not None:
-            self.member.name(node_id, self.shard_id)
+            self.member.set_node_and_shard_id(node_id, self.shard_id)
 
     def close(self) -> None:
         """Sync the AOF at shutdown, so that this node can still vote after the host reboots."""
         if self.member is not None:
             self._persistence.must_fsync_always = True
             self._persistence.files.flush_aof()
-            self._storage.keep(self.member.state.hard_state, self.shard_id, is_synced=True)
-            self._cluster.save_notes()
+            self._storage.store_hard_state(
+                self.member.state.hard_state, self.shard_id, is_synced=True
+            )
+            self._cluster.save_extra_vars()
         self.runtime.position_store.close()
 
     @property
-    def _timeout_ms(self) -> int:
+    def _node_timeout_ms(self) -> int:
         return self._context.config.cluster_node_timeout
 
     def _on_node_timeout_change(self) -> None:
         if self.member is not None:
-            self.driver.apply_outputs(self.member.configure(self._timeout_ms, self.now()))
+            self.driver.apply_outputs(self.member.set_timeout(self._node_timeout_ms, self.now_ms()))
 
     def _on_appendfsync_change(self) -> None:
         if self.member is not None and self._context.config.appendfsync != "always":
             # From now on, a host crash can truncate the AOF.
-            self.driver.save(self.member.state.hard_state)
+            self.driver.save_hard_state(self.member.state.hard_state)
 
     def tick(self) -> None:
         """Run periodic work. Call this every 100 ms, or every 1/16 node timeout if shorter."""
@@ -300,12 +316,12 @@ class Shard:
             return
         self.report_new_log_data()
         if self.is_primary:
-            self._last_primary_ms = self.now()
-        if self._last_received_ms != self._replication.last_primary_io_ms:
-            self._last_received_ms = self._replication.last_primary_io_ms
-            member.on_replication_traffic(self.now())
-        member.set_disk_writable(can_write=not self._persistence.rejects_writes)
-        self.driver.apply_outputs(member.tick(self.now()))
+            self._last_was_primary_ms = self.now_ms()
+        if self._last_data_from_primary_ms != self._replication.last_primary_io_ms:
+            self._last_data_from_primary_ms = self._replication.last_primary_io_ms
+            member.on_replication_traffic(self.now_ms())
+        member.set_disk_writable(is_writable=not self._persistence.rejects_writes)
+        self.driver.apply_outputs(member.tick(self.now_ms()))
         self._cluster.update_health_if_changed()
 
     # --- queries ----------------------------------------------------------------------------------
@@ -329,25 +345,28 @@ class Shard:
     @property
     def is_member(self) -> bool:
         """Whether this node is a member according to its latest shard record."""
-        return self.config is not None and self._cluster.core.node_id in self.config.members
+        return (
+            self.latest_shard_record is not None
+            and self._cluster.core.node_id in self.latest_shard_record.members
+        )
 
     @property
-    def controls_role(self) -> bool:
+    def controls_replication_role(self) -> bool:
         """Whether the shard's elections decide which node this one replicates, not the bus."""
-        return self.is_enabled
+        return self.is_durable_mode_on
 
     @property
-    def controls_slots(self) -> bool:
+    def controls_slot_ownership(self) -> bool:
         """Whether the shard's records decide which slots and keys this node keeps, not the bus."""
-        return self.is_enabled
+        return self.is_durable_mode_on
 
     @property
-    def is_deposed(self) -> bool:
+    def is_deposed_primary(self) -> bool:
         """Whether the bus still lists this member as a primary even though it isn't one."""
         if (
             self.member is None
             or self.is_primary
-            or (self.config is None and self.may_create_shard)
+            or (self.latest_shard_record is None and self.may_create_shard)
         ):
             return False
         return self._cluster.core.state.myself.is_primary
@@ -357,29 +376,34 @@ class Shard:
         """Whether this node is in a shard that has had time to elect a primary, but hasn't."""
         if self.member is None or self.is_primary or not self.shard_id:
             return False
-        silence_ms = self.now() - max(self._last_primary_ms, self.member.state.last_heartbeat_at)
-        return silence_ms > _NODE_TIMEOUTS_PER_ELECTION * self._timeout_ms
+        silence_ms = self.now_ms() - max(
+            self._last_was_primary_ms, self.member.state.last_heartbeat_at
+        )
+        return silence_ms > _NODE_TIMEOUTS_PER_ELECTION * self._node_timeout_ms
 
     @property
-    def is_handing_over(self) -> bool:
+    def is_awaiting_successor(self) -> bool:
         """Whether this node has just resigned and its successor hasn't appeared on the bus yet."""
-        return self.now() < self._successor_deadline_ms and self.is_deposed
+        return self.now_ms() < self._successor_deadline_ms and self.is_deposed_primary
 
     @property
     def accepts_requests(self) -> bool:
         """Whether requests for this node's slots are executed or postponed rather than rejected."""
-        return self.may_serve() or self.is_handing_over
+        return self.may_serve() or self.is_awaiting_successor
 
     @property
     def may_stop(self) -> bool:
         """Whether this node can stop without affecting a current or incoming primary."""
         if self.member is None or self.is_primary or self.member.state.may_stop:
             return True
-        return not self.member.state.has_link and self.now() >= self._successor_deadline_ms
+        return (
+            not self.member.state.has_replication_link
+            and self.now_ms() >= self._successor_deadline_ms
+        )
 
     def not_ready_reason(self) -> str | None:
         """Return why this node isn't a ready member, or None if it is or if durable mode is off."""
-        if not self.is_enabled:
+        if not self.is_durable_mode_on:
             return None
         member = self.member
         if member is None or not self.is_member:
@@ -388,27 +412,27 @@ class Shard:
         if self.has_disputed_slots:
             return "another durable shard owns some of the same slots; the log has the details"
         if self.is_primary:
-            is_serving = member.committed and self._cluster.may_serve and self.may_serve()
+            is_serving = member.commit_offset and self._cluster.may_serve and self.may_serve()
             return (
                 None
                 if is_serving
                 else ("the primary of the durable shard is not committing writes")
             )
-        if not (state.has_data and state.is_attached) or state.written < (
+        if not (state.has_complete_data and state.is_attached) or state.written_offset < (
             state.complete_at_offset or 0
         ):
             return "the member has not caught up with its durable shard"
         return None
 
     @property
-    def config(self) -> ShardConfig | None:
+    def latest_shard_record(self) -> ShardConfig | None:
         """The latest shard record."""
         return None if self.member is None else self.member.state.config
 
     @property
     def has_log(self) -> bool:
         """Whether this node has a shard's log, rather than waiting to join or create a shard."""
-        return self.config is not None
+        return self.latest_shard_record is not None
 
     @property
     def served_slots(self) -> int:
@@ -423,16 +447,16 @@ class Shard:
     @property
     def held_reply_count(self) -> int:
         """The number of replies that are waiting for a commit."""
-        return self.runtime.replies.held_reply_count
+        return self.runtime.held_replies.held_reply_count
 
     def has_lease(self) -> bool:
         """Return whether this node holds the lease, so no other node can have been elected."""
-        return self.member is not None and self.member.has_lease(self.now())
+        return self.member is not None and self.member.has_lease(self.now_ms())
 
     @property
-    def promised(self) -> int:
+    def promised_term(self) -> int:
         """The highest term that this node has promised to follow."""
-        return 0 if self.member is None else self.member.state.promised
+        return 0 if self.member is None else self.member.state.promised_term
 
     @property
     def is_stopping(self) -> bool:
@@ -441,26 +465,26 @@ class Shard:
 
     def expects_to_join(self, sender: NodeId) -> bool:
         """Return whether this node is expected to join the shard led by `sender`."""
-        return self.is_enabled and sender == self._cluster.core.state.myself.replica_of
+        return self.is_durable_mode_on and sender == self._cluster.core.state.myself.replica_of
 
     def on_invited(self, shard_id: str) -> None:
         """Join the shard led by this node's primary, unless already a member of another shard."""
         if self.member is None or self.is_member:
             return
         if self.shard_id:
-            self.leave_and_reenable()
+            self.leave_and_stay_durable()
         self.driver.member.reset_term(self._storage.promised_term_in(shard_id))
-        self.driver.join(shard_id)
+        self.driver.join_shard(shard_id)
 
     def member_hosts(self) -> list[str]:
         """Return the IP addresses of the other members."""
-        config, state = self.config, self._cluster.core.state
+        config, state = self.latest_shard_record, self._cluster.core.state
         nodes = () if config is None else map(state.nodes.get, config.members)
         return [node.ip for node in nodes if node is not None and node is not state.myself]
 
     def may_serve(self) -> bool:
         """Return whether requests for this node's slots may be executed."""
-        return self.member is not None and self.member.accepts_requests(self.now())
+        return self.member is not None and self.member.accepts_requests(self.now_ms())
 
     # --- the log ---------------------------------------------------------------------------------
 
@@ -469,26 +493,26 @@ class Shard:
         if self._driver is not None:
             self._driver.report_new_log_data()
 
-    def on_written(self, offset: int) -> None:
+    def on_aof_written(self, offset: int) -> None:
         """Record that the log has been written to the AOF up to `offset`."""
         if self._driver is not None:
-            self._driver.on_written(offset)
+            self._driver.on_aof_written(offset)
 
     def on_shard_record(self, args: Sequence[bytes]) -> None:
         """Process a shard record command from the stream. Raise ValueError if it is invalid."""
         begin, *rest = (arg.decode("ascii") for arg in args[len(SHARD_RECORD_PREFIX) :])
         end = parse_number(begin) + len(encode_command(args))
-        self.add_shard_record(ConfigEntry(parse_number(begin), end, parse_record(rest)))
+        self.add_shard_record(ConfigEntry(parse_number(begin), end, parse_shard_config(rest)))
 
     def add_shard_record(self, entry: ConfigEntry) -> None:
         """Remember a shard record that was added to the stream, and write it to the AOF."""
-        self.config_entries.append(entry)
-        self.runtime.file.note(serialize_shard_record(entry))
+        self.unreported_shard_records.append(entry)
+        self.runtime.aof.write_annotation(serialize_shard_record(entry))
 
-    def mark_incomplete(self) -> None:
+    def mark_log_incomplete(self) -> None:
         """Stop voting and counting toward the quorum until this node has caught up."""
         if self.member is not None:
-            self.driver.apply_outputs(self.member.mark_incomplete(self.now()))
+            self.driver.apply_outputs(self.member.mark_log_incomplete(self.now_ms()))
 
     def serialized_records(self) -> list[bytes]:
         """Return the shard records to write at the start of a new AOF file or snapshot.
@@ -496,18 +520,20 @@ class Shard:
         Only the last record in the AOF and any later ones are included. A node that loads the file
         can only offer a partial resync from the end of it, so it doesn't need earlier terms.
         """
-        history: History = ()
-        if self._driver is not None and self._driver.unwritten_sync_history is not None:
-            history = self._driver.unwritten_sync_history
+        history: ConfigHistory = ()
+        if self._driver is not None and self._driver.unwritten_full_sync_records is not None:
+            history = self._driver.unwritten_full_sync_records
         elif self.member is not None:
             state = self.member.state
-            written = truncate_history(state.history, state.written)
-            history = state.history[max(0, len(written) - 1) :]
-        return [serialize_shard_record(entry) for entry in (*history, *self.config_entries)]
+            written = truncate_history(state.config_history, state.written_offset)
+            history = state.config_history[max(0, len(written) - 1) :]
+        return [
+            serialize_shard_record(entry) for entry in (*history, *self.unreported_shard_records)
+        ]
 
     # --- replies ---------------------------------------------------------------------------------
 
-    def end_pass(self) -> tuple[int, int]:
+    def offsets_at_pass_end(self) -> tuple[int, int]:
         """Return the end of the log and the offset that all replies of this pass must wait for.
 
         See `held_replies` for details.
@@ -518,46 +544,50 @@ class Shard:
             # reads.
             return 0, 0
         self.report_new_log_data()
-        if self._context.config.cluster_read_leases and member.has_lease(self.now()):
+        if self._context.config.cluster_read_leases and member.has_lease(self.now_ms()):
             # Until an entry of this term is committed, even older data may be rolled back.
-            return self._replication.offset, 0 if member.committed else self._replication.offset
+            return self._replication.offset, 0 if member.commit_offset else self._replication.offset
         # Without a lease, another node may have been elected. Committing a new entry proves
         # otherwise.
-        self._replication.feed(GET_ACK)
+        self._replication.append_to_stream(GET_ACK)
         self._persistence.files.flush_aof()
         return self._replication.offset, self._replication.offset
 
     # --- messages and handovers ------------------------------------------------------------------
 
-    def step(self, sender: NodeId, message: messages.Message) -> None:
+    def handle_message(self, sender: NodeId, message: messages.Message) -> None:
         """Pass a message to the member."""
         if self._driver is not None:
-            self._driver.step(sender, message)
+            self._driver.handle_message(sender, message)
 
-    def hand_over(self) -> bool:
+    def hand_over_leadership(self) -> bool:
         """Resign as soon as another member has caught up. Return False if there is no successor."""
         member = self.member
-        if member is None or not member.has_successor(self.now()):
-            return self.is_handing_over
+        if member is None or not member.can_transfer_leadership(self.now_ms()):
+            return self.is_awaiting_successor
         self._persistence.files.flush_aof()
         self.report_new_log_data()
-        self._resign(*member.transfer_leadership(self.now()))
+        self._apply_resign_result(*member.transfer_leadership(self.now_ms()))
         return True
 
     def resign(self, successor: NodeId) -> None:
         """Resign in favor of `successor` if it has caught up."""
         self.report_new_log_data()
-        self._resign(*self.driver.member.transfer_leadership_to(successor, self.now()))
+        self._apply_resign_result(
+            *self.driver.member.transfer_leadership_to(successor, self.now_ms())
+        )
 
-    def _resign(self, has_resigned: bool, outputs: Outputs) -> None:
+    def _apply_resign_result(self, has_resigned: bool, outputs: Outputs) -> None:
         if has_resigned:
-            self._successor_deadline_ms = self.now() + _SUCCESSOR_TIMEOUT_MS
+            self._successor_deadline_ms = self.now_ms() + _SUCCESSOR_TIMEOUT_MS
         self.driver.apply_outputs(outputs)
 
     def set_stopping(self, *, is_stopping: bool) -> None:
         """Notify the primary that this node is about to stop, or that the stop was canceled."""
         if self.member is not None:
-            self.driver.apply_outputs(self.member.set_stopping(self.now(), is_stopping=is_stopping))
+            self.driver.apply_outputs(
+                self.member.set_stopping(self.now_ms(), is_stopping=is_stopping)
+            )
 
 
 def _was_creating_shard(hard_state: HardState) -> bool:
@@ -566,4 +596,4 @@ def _was_creating_shard(hard_state: HardState) -> bool:
     Only the creator of a shard can be complete without a shard record, and it saves its position
     again before committing the first record (see `MemberDriver._persist_position_and_apply()`).
     """
-    return not (hard_state.is_incomplete or hard_state.position.term)
+    return not (hard_state.is_log_incomplete or hard_state.min_log_position.term)

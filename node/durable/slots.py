@@ -25,13 +25,13 @@ class SlotMigrations(Protocol):
     def is_active(self) -> bool:
         """Whether any migration is in progress."""
 
-    def has_all_migrated_keys(self, copy_id: str) -> bool:
+    def has_finished_full_sync(self, migration_id: str) -> bool:
         """Return whether all keys of the migration `copy_id` are in the log."""
 
-    def on_slots_acquired(self, copy_id: str) -> None:
+    def on_slots_acquired(self, migration_id: str) -> None:
         """Handle this shard taking ownership of the slots of a migration."""
 
-    def on_handover_finished(self, copy_id: str, *, is_accepted: bool) -> None:
+    def on_handover_finished(self, migration_id: str, *, is_accepted: bool) -> None:
         """Handle the target shard accepting or declining our slots."""
 
     def on_stepped_down(self) -> None:
@@ -41,8 +41,8 @@ class SlotMigrations(Protocol):
 class ShardSlots:
     """Keeps a primary's served slots and keys consistent with its shard record."""
 
-    #: Set by `use()` before the node starts serving.
-    moves: SlotMigrations
+    #: Set by `set_migration_handler()` before the node starts serving.
+    migrations: SlotMigrations
 
     def __init__(
         self,
@@ -52,34 +52,34 @@ class ShardSlots:
     ) -> None:
         self._keyspace = keyspace
         #: Restricts serving to the slots in a bitmask, or lifts the restriction if passed None.
-        self.serve = set_served_slots
+        self.set_served_slots = set_served_slots
         self._drop_keys = drop_keys
 
-    def use(self, migrations: SlotMigrations) -> None:
+    def set_migration_handler(self, migrations: SlotMigrations) -> None:
         """Set the migration handler."""
-        self.moves = migrations
+        self.migrations = migrations
 
-    def has_all_migrated_keys(self, copy_id: str) -> bool:
+    def has_finished_full_sync(self, migration_id: str) -> bool:
         """Return whether all keys of the migration `copy_id` are in the log."""
-        return self.moves.has_all_migrated_keys(copy_id)
+        return self.migrations.has_finished_full_sync(migration_id)
 
     def on_shard_record(self, old: ShardConfig | None, new: ShardConfig) -> None:
         """Apply a shard record that this primary has just written."""
         if old is not None:
-            for receipt in set(new.receipts).difference(old.receipts):
-                self.moves.on_slots_acquired(receipt.copy_id)
+            for receipt in set(new.handover_receipts).difference(old.handover_receipts):
+                self.migrations.on_slots_acquired(receipt.key_copy_id)
             if old.handover is not None and new.handover is None:
-                self.moves.on_handover_finished(
-                    old.handover.copy_id, is_accepted=not old.handover.slots & new.slots
+                self.migrations.on_handover_finished(
+                    old.handover.key_copy_id, is_accepted=not old.handover.slots & new.slots
                 )
             self._drop_keys_of_unowned_slots(
-                [*slots_in(old.retained_slots & ~new.retained_slots)], new
+                [*slots_in(old.slots_with_retained_keys & ~new.slots_with_retained_keys)], new
             )
             if old.version.term != new.version.term:
                 # The previous primary may have left keys from an unfinished import, or in slots
                 # that it had handed over.
-                self._drop_keys_of_unowned_slots(self._keyspace.filled_slots(), new)
+                self._drop_keys_of_unowned_slots(self._keyspace.non_empty_slots(), new)
 
     def _drop_keys_of_unowned_slots(self, slots: Sequence[int], config: ShardConfig) -> None:
-        kept = config.retained_slots
+        kept = config.slots_with_retained_keys
         self._drop_keys(slot for slot in slots if not kept >> slot & 1)

@@ -4,15 +4,15 @@ from collections.abc import Iterable
 from typing import Final
 
 from ...gossip.durable.encoding import (
-    encode_entry,
+    encode_config_entry,
     encode_hard_state,
     encode_witness_state,
-    parse_entry,
+    parse_config_entry,
     parse_hard_state,
     parse_number,
     parse_witness_state,
 )
-from ...gossip.durable.records import ConfigEntry, History
+from ...gossip.durable.records import ConfigEntry, ConfigHistory
 from ...gossip.durable.state import HardState
 from ...gossip.durable.witness import WitnessState
 
@@ -21,12 +21,12 @@ _BOOT_ID_KEY: Final = "durable-boot"
 _MEMBER_KEY_PREFIX: Final = "durable-member/"
 _PROMISED_TERM_KEY: Final = "durable-promised"
 _PROMISED_TERM_KEY_PREFIX: Final = "durable-promised/"
-_FOREIGN_LOG_KEY: Final = "durable-foreign-log"
+_HAS_FORMER_SHARD_LOG_KEY: Final = "durable-foreign-log"
 _WITNESS_KEY_PREFIX: Final = "durable-witness/"
-_EMPTY_VALUE: Final = "-"
+_EMPTY_VALUE_PLACEHOLDER: Final = "-"
 
 
-class StillMemberError(Exception):
+class DurableModeRequiredError(Exception):
     """A member of a durable shard was started without `cluster-durable`."""
 
     def __init__(self) -> None:
@@ -43,11 +43,13 @@ class ShardStorage:
     """The durable state in one node's nodes.conf. Raises ValueError if it is corrupt."""
 
     def __init__(self, conf_vars: dict[str, str], boot_id: str) -> None:
-        self._conf_vars = conf_vars
+        self._nodes_conf_vars = conf_vars
         self._boot_id = boot_id
         fields = _fields_with_prefix(conf_vars, _MEMBER_KEY_PREFIX)
         self.hard_state: HardState | None = parse_hard_state(fields) if fields else None
-        self.shard_id = conf_vars.get(_SHARD_ID_KEY, _EMPTY_VALUE).removeprefix(_EMPTY_VALUE)
+        self.shard_id = conf_vars.get(_SHARD_ID_KEY, _EMPTY_VALUE_PLACEHOLDER).removeprefix(
+            _EMPTY_VALUE_PLACEHOLDER
+        )
         self.witness_states: dict[str, WitnessState] = {}
         for shard_id in {
             name.split("/")[1] for name in conf_vars if name.startswith(_WITNESS_KEY_PREFIX)
@@ -56,18 +58,20 @@ class ShardStorage:
                 _fields_with_prefix(conf_vars, f"{_WITNESS_KEY_PREFIX}{shard_id}/")
             )
         #: Whether the host has crashed since the state was saved, which may have truncated the AOF.
-        self.has_machine_crashed = conf_vars.get(_BOOT_ID_KEY, _EMPTY_VALUE) not in (
-            _EMPTY_VALUE,
+        self.has_machine_crashed = conf_vars.get(_BOOT_ID_KEY, _EMPTY_VALUE_PLACEHOLDER) not in (
+            _EMPTY_VALUE_PLACEHOLDER,
             boot_id,
         )
 
-    def keep(self, hard_state: HardState, shard_id: str, *, is_synced: bool) -> None:
+    def store_hard_state(self, hard_state: HardState, shard_id: str, *, is_synced: bool) -> None:
         """Store a member's hard state. `is_synced` means that its AOF survives a power failure."""
         self._store_fields(_MEMBER_KEY_PREFIX, encode_hard_state(hard_state))
-        self._conf_vars[_SHARD_ID_KEY] = shard_id or _EMPTY_VALUE
-        if hard_state.position.term:
-            self._conf_vars.pop(_FOREIGN_LOG_KEY, None)
-        self._conf_vars[_BOOT_ID_KEY] = _EMPTY_VALUE if is_synced else self._boot_id or _EMPTY_VALUE
+        self._nodes_conf_vars[_SHARD_ID_KEY] = shard_id or _EMPTY_VALUE_PLACEHOLDER
+        if hard_state.min_log_position.term:
+            self._nodes_conf_vars.pop(_HAS_FORMER_SHARD_LOG_KEY, None)
+        self._nodes_conf_vars[_BOOT_ID_KEY] = (
+            _EMPTY_VALUE_PLACEHOLDER if is_synced else self._boot_id or _EMPTY_VALUE_PLACEHOLDER
+        )
 
     def witness_state(self, shard_id: str) -> WitnessState:
         """Return this node's state as the witness of a shard."""
@@ -80,38 +84,40 @@ class ShardStorage:
 
     def clear_membership(self) -> None:
         """Clear the membership state, but keep the terms in which this node may have voted."""
-        promised = self._conf_vars.get(f"{_MEMBER_KEY_PREFIX}promised", str(self.promised))
-        shard_id = self._conf_vars.get(_SHARD_ID_KEY, _EMPTY_VALUE)
+        promised = self._nodes_conf_vars.get(
+            f"{_MEMBER_KEY_PREFIX}promised", str(self.last_promised_term)
+        )
+        shard_id = self._nodes_conf_vars.get(_SHARD_ID_KEY, _EMPTY_VALUE_PLACEHOLDER)
         self.hard_state = None
-        ours = [name for name in self._conf_vars if name.startswith("durable-")]
+        ours = [name for name in self._nodes_conf_vars if name.startswith("durable-")]
         for name in ours:
             if not name.startswith(
-                (_WITNESS_KEY_PREFIX, _PROMISED_TERM_KEY_PREFIX, _FOREIGN_LOG_KEY)
+                (_WITNESS_KEY_PREFIX, _PROMISED_TERM_KEY_PREFIX, _HAS_FORMER_SHARD_LOG_KEY)
             ):
-                del self._conf_vars[name]
+                del self._nodes_conf_vars[name]
         if promised != "0":
-            self._conf_vars[_PROMISED_TERM_KEY] = promised
-        if shard_id != _EMPTY_VALUE:
-            self._conf_vars[_PROMISED_TERM_KEY_PREFIX + shard_id] = promised
-            self._conf_vars[_FOREIGN_LOG_KEY] = "yes"
+            self._nodes_conf_vars[_PROMISED_TERM_KEY] = promised
+        if shard_id != _EMPTY_VALUE_PLACEHOLDER:
+            self._nodes_conf_vars[_PROMISED_TERM_KEY_PREFIX + shard_id] = promised
+            self._nodes_conf_vars[_HAS_FORMER_SHARD_LOG_KEY] = "yes"
 
     @property
-    def has_foreign_log(self) -> bool:
+    def has_former_shard_log(self) -> bool:
         """Whether the AOF may still contain the log of a shard that this node has left."""
-        return _FOREIGN_LOG_KEY in self._conf_vars
+        return _HAS_FORMER_SHARD_LOG_KEY in self._nodes_conf_vars
 
     def promised_term_in(self, shard_id: str) -> int:
         """Return the highest term promised before leaving a shard, or 0 if never a member of it."""
-        return parse_number(self._conf_vars.get(_PROMISED_TERM_KEY_PREFIX + shard_id, "0"))
+        return parse_number(self._nodes_conf_vars.get(_PROMISED_TERM_KEY_PREFIX + shard_id, "0"))
 
     @property
-    def promised(self) -> int:
+    def last_promised_term(self) -> int:
         """The highest term promised before this node last left a shard, or 0 if it never has."""
-        return parse_number(self._conf_vars.get(_PROMISED_TERM_KEY, "0"))
+        return parse_number(self._nodes_conf_vars.get(_PROMISED_TERM_KEY, "0"))
 
     def _store_fields(self, prefix: str, fields: Iterable[str]) -> None:
         names = iter(fields)
-        self._conf_vars.update(
+        self._nodes_conf_vars.update(
             (prefix + name, value) for name, value in zip(names, names, strict=True)
         )
 
@@ -127,22 +133,22 @@ def _fields_with_prefix(conf_vars: dict[str, str], prefix: str) -> list[str]:
 
 def serialize_shard_record(entry: ConfigEntry) -> bytes:
     """Serialize a shard record."""
-    return " ".join(encode_entry(entry)).encode()
+    return " ".join(encode_config_entry(entry)).encode()
 
 
 def parse_shard_record(text: bytes) -> ConfigEntry:
     """Parse a shard record. Raise ValueError if it is invalid."""
-    return parse_entry(text.decode("ascii").split(" "))
+    return parse_config_entry(text.decode("ascii").split(" "))
 
 
-def parse_history(records: Iterable[bytes], end: int) -> History:
+def parse_shard_history(records: Iterable[bytes], end: int) -> ConfigHistory:
     """Parse the shard records of a log that ends at `end`. Raise ValueError if invalid."""
     history: list[ConfigEntry] = []
     for entry in map(parse_shard_record, records):
         if entry.config.version.number == 1:
             history.clear()  # Earlier records belong to a previous shard.
         # Each AOF file starts by repeating earlier records, so drop the duplicates.
-        while history and history[-1].begin >= entry.begin:
+        while history and history[-1].start_offset >= entry.start_offset:
             history.pop()
         history.append(entry)
-    return tuple(entry for entry in history if entry.end <= end)
+    return tuple(entry for entry in history if entry.end_offset <= end)

@@ -75,47 +75,53 @@ class _ArgumentConsumer:
         self.is_pure_token = argument.type is ArgumentType.PURE_TOKEN
         self.is_choice = argument.type is ArgumentType.ONEOF
         kinds = get_args(annotation) if get_origin(annotation) is tuple else ()
-        self.parts = [
+        self.child_consumers = [
             _ArgumentConsumer(part, kinds[index] if index < len(kinds) else bytes, find_converter)
             for index, part in enumerate(argument.arguments)
         ]
         is_plain = not (self.is_pure_token or argument.arguments)
         self.convert = find_converter(argument, annotation) if is_plain else None
-        self.token_as_str = annotation is str
+        self.decodes_token = annotation is str
         #: The minimum number of request arguments that it consumes.
-        self.least: int = (
-            1 if self.is_choice or is_plain else sum(part.least for part in self.parts)
+        self.min_arg_count: int = (
+            1
+            if self.is_choice or is_plain
+            else sum(part.min_arg_count for part in self.child_consumers)
         )
-        self.least += self.token is not None
+        self.min_arg_count += self.token is not None
         #: The index of the argument that holds this argument's repeat count.
         self.count_arg_index: int | None = None
 
-    def begins(self, arg: bytes) -> bool:
+    def can_start_with(self, arg: bytes) -> bool:
         """Return whether this argument can start with `arg`."""
         if self.token is not None:
             return arg.upper() == self.token
         if self.is_choice:
-            return any(part.begins(arg) for part in self.parts)
-        return not self.parts or self.parts[0].begins(arg)
+            return any(part.can_start_with(arg) for part in self.child_consumers)
+        return not self.child_consumers or self.child_consumers[0].can_start_with(arg)
 
-    def take(self, words: Sequence[bytes], at: int, end: int, count: int) -> tuple[Any, int]:
+    def consume(
+        self, args: Sequence[bytes], position: int, end: int, count: int
+    ) -> tuple[Any, int]:
         """Parse the argument; return its value and the position of the next argument.
 
         `count` is the number of repetitions, or negative if unknown.
         """
         if not self.is_repeated:
-            return self._consume_one(words, at, end, has_token=True)
+            return self._consume_one(args, position, end, has_token=True)
         values: list[Any] = []
         has_token = True
         while count < 0 or len(values) < count:
-            if values and (at >= end or (has_token and not self.begins(words[at]))):
+            if values and (
+                position >= end or (has_token and not self.can_start_with(args[position]))
+            ):
                 break
-            value, at = self._consume_one(words, at, end, has_token=has_token)
+            value, position = self._consume_one(args, position, end, has_token=has_token)
             has_token = self.argument.is_multiple_token or self.token is None
             values.append(value)
         if len(values) < count:
             raise SYNTAX_ERROR
-        return values, at
+        return values, position
 
     def _consume_one(
         self, args: Sequence[bytes], position: int, end: int, *, has_token: bool
@@ -128,10 +134,10 @@ class _ArgumentConsumer:
             return True, position
         if self.is_choice:
             return self._consume_choice(args, position, end)
-        if self.parts:
+        if self.child_consumers:
             values: list[Any] = []
-            for part in self.parts:
-                value, position = part.take(args, position, end, -1)
+            for part in self.child_consumers:
+                value, position = part.consume(args, position, end, -1)
                 values.append(value)
             return tuple(values), position
         if position >= end:
@@ -141,17 +147,17 @@ class _ArgumentConsumer:
 
     def _consume_choice(self, args: Sequence[bytes], position: int, end: int) -> tuple[Any, int]:
         """Parse one of several alternatives, as its uppercase token, its value, or both."""
-        for part in self.parts:
-            if position < end and part.begins(args[position]):
-                value, after = part.take(args, position, end, -1)
+        for part in self.child_consumers:
+            if position < end and part.can_start_with(args[position]):
+                value, after = part.consume(args, position, end, -1)
                 if part.token is None:
                     return value, after
-                token = part.token.decode() if self.token_as_str else part.token
+                token = part.token.decode() if self.decodes_token else part.token
                 return (token if part.is_pure_token else (token, value)), after
         raise SYNTAX_ERROR
 
 
-class Reader:
+class CommandArgumentParser:
     """A parser for all arguments of a command."""
 
     def __init__(
@@ -170,22 +176,24 @@ class Reader:
             if consumer.is_repeated and arguments[index - 1].name == "numkeys":
                 consumer.count_arg_index = index - 1
 
-    def read(self, words: Sequence[bytes]) -> list[Any]:
+    def parse_args(self, args: Sequence[bytes]) -> list[Any]:
         """Return the function's arguments. `words[0]` is the command name."""
         values = [*self._defaults]
-        index, position, end = 0, 1, len(words)
+        index, position, end = 0, 1, len(args)
         while index < len(self._consumers):
             consumer = self._consumers[index]
             if consumer.argument.is_optional:
-                index, position = self._read_options(words, index, position, values)
+                index, position = self._read_options(args, index, position, values)
                 continue
             reserved = sum(
-                each.least for each in self._consumers[index + 1 :] if not each.argument.is_optional
+                each.min_arg_count
+                for each in self._consumers[index + 1 :]
+                if not each.argument.is_optional
             )
             count = -1 if consumer.count_arg_index is None else values[consumer.count_arg_index]
             if consumer.count_arg_index is not None and int(count) < 1:
                 raise SYNTAX_ERROR
-            values[index], position = consumer.take(words, position, end - reserved, int(count))
+            values[index], position = consumer.consume(args, position, end - reserved, int(count))
             index += 1
         if position != end:
             raise SYNTAX_ERROR
@@ -202,11 +210,13 @@ class Reader:
         while after < len(self._consumers) and self._consumers[after].argument.is_optional:
             after += 1
         end = len(args) - sum(
-            each.least for each in self._consumers[after:] if not each.argument.is_optional
+            each.min_arg_count for each in self._consumers[after:] if not each.argument.is_optional
         )
         remaining = [*range(index, after)]
         while position < end:
-            matching = [each for each in remaining if self._consumers[each].begins(args[position])]
+            matching = [
+                each for each in remaining if self._consumers[each].can_start_with(args[position])
+            ]
             if not matching:
                 break
             # A matching token takes precedence over an argument that accepts any value.

@@ -18,16 +18,16 @@ from ..dispatch.context import Log
 from ..errors import CommandError
 
 #: A step is roughly the time that Python takes to inspect one value.
-STEPS_PER_MS: Final = 2000
+BUDGET_STEPS_PER_MS: Final = 2000
 #: A command may use up to `maxmemory`, but its limit is never lower than this.
 _MIN_MEMORY_LIMIT_BYTES: Final = 16 * 1024 * 1024
-_BYTES_WITHOUT_MAXMEMORY: Final = 512 * 1024 * 1024
+_DEFAULT_MEMORY_LIMIT_BYTES: Final = 512 * 1024 * 1024
 #: A query that yields to other clients may run for this multiple of `extension-time-limit`.
 _YIELDING_TIME_LIMIT_FACTOR: Final = 60
 #: If RE2 can't use its DFA, it runs every instruction of the program for every byte.
-_INSTRUCTIONS_PER_STEP: Final = 128
+_REGEX_INSTRUCTIONS_PER_STEP: Final = 128
 #: The cost of compiling and calling a pattern, expressed as an equivalent input length.
-_PATTERN_OVERHEAD_BYTES: Final = 64
+_REGEX_SETUP_COST_BYTES: Final = 64
 
 
 class OverBudgetError(CommandError):
@@ -39,7 +39,7 @@ class OverBudgetError(CommandError):
 
 def command_memory_limit(config: Config) -> int:
     """Return the limit on a command's memory usage and reply size, in bytes."""
-    return max(config.maxmemory or _BYTES_WITHOUT_MAXMEMORY, _MIN_MEMORY_LIMIT_BYTES)
+    return max(config.maxmemory or _DEFAULT_MEMORY_LIMIT_BYTES, _MIN_MEMORY_LIMIT_BYTES)
 
 
 def memory_limit_error(limit_bytes: float, directive: bytes = b"maxmemory") -> OverBudgetError:
@@ -69,7 +69,7 @@ class Budget:
         #: The client's output limit in bytes, or 0 if there is none.
         self._reply_limit_bytes = reply_limit_bytes
         #: The directive that determines `_limit_bytes`, for the error message.
-        self._limit_directive = b"maxmemory"
+        self._memory_limit_directive = b"maxmemory"
         self.used_bytes = 0
         self._deadline_ns = self._steps_left = self._limit_bytes = inf
         self._is_limited = is_limited
@@ -87,7 +87,7 @@ class Budget:
         """The steps and bytes that a new budget gets with the current configuration."""
         if self._config is None:
             return inf, inf
-        return self._config.extension_time_limit * STEPS_PER_MS or inf, command_memory_limit(
+        return self._config.extension_time_limit * BUDGET_STEPS_PER_MS or inf, command_memory_limit(
             self._config
         )
 
@@ -100,7 +100,10 @@ class Budget:
         """Apply the client's output limit. Use this once all further memory is for the reply."""
         limit_bytes = self.used_bytes + max(self._reply_limit_bytes, _MIN_MEMORY_LIMIT_BYTES)
         if self._reply_limit_bytes and self._is_limited and limit_bytes < self._limit_bytes:
-            self._limit_bytes, self._limit_directive = limit_bytes, b"client-output-buffer-limit"
+            self._limit_bytes, self._memory_limit_directive = (
+                limit_bytes,
+                b"client-output-buffer-limit",
+            )
 
     def renew(self, held_bytes: int = 0) -> None:
         """Reset the step allowance after other clients have been served.
@@ -114,7 +117,7 @@ class Budget:
     def spend(self, steps: float = 0, size_bytes: int = 0) -> None:
         """Charge for work, and for memory that stays in use until the command ends."""
         if self.used_bytes + size_bytes > self._limit_bytes:
-            raise memory_limit_error(self._limit_bytes, self._limit_directive)
+            raise memory_limit_error(self._limit_bytes, self._memory_limit_directive)
         self.used_bytes += size_bytes
         self._steps_left -= steps
         if self._steps_left < 0:
@@ -123,11 +126,13 @@ class Budget:
     def check(self, size_bytes: int) -> None:
         """Raise an error if a temporary allocation of this size would exceed the budget."""
         if self.used_bytes + size_bytes > self._limit_bytes:
-            raise memory_limit_error(self._limit_bytes, self._limit_directive)
+            raise memory_limit_error(self._limit_bytes, self._memory_limit_directive)
 
     def spend_on_pattern(self, text_length: int, program_size: int) -> None:
         """Charge for the worst case of a regular expression match, which is uninterruptible."""
-        self.spend((text_length + _PATTERN_OVERHEAD_BYTES) * program_size / _INSTRUCTIONS_PER_STEP)
+        self.spend(
+            (text_length + _REGEX_SETUP_COST_BYTES) * program_size / _REGEX_INSTRUCTIONS_PER_STEP
+        )
 
     def start_timeout(self, timeout_ms: int = 0) -> None:
         """Abort the command at its first `yield` after `timeout_ms` has elapsed.

@@ -20,7 +20,7 @@ from ..formats.rdb.metadata import check_metadata_command
 from .declaring import declared_flags
 from .execution import Error
 from .running import THREAD_STATE
-from .watching import plain, register_watched_prefixes
+from .watching import register_watched_prefixes, to_extension_value
 
 #: A cache may use `maxmemory` divided by this number.
 _CACHE_MAXMEMORY_DIVISOR: Final = 8
@@ -30,16 +30,16 @@ def metadata_info_section(context: NodeContext) -> list[tuple[str, str]]:
     """Return an INFO line for each metadata value with a `name` and a `stats` method."""
     lines: list[str] = []
     for database in context.keyspace.existing_databases():
-        for each in database.metadata.values():
-            if hasattr(each.value, "stats"):
-                parts = {"name": quote(each.value.name, ":/"), "db": database.index}
-                parts.update(each.value.stats())
+        for each in database.extension_metadata.values():
+            if hasattr(each.built_object, "stats"):
+                parts = {"name": quote(each.built_object.name, ":/"), "db": database.index}
+                parts.update(each.built_object.stats())
                 lines.append(",".join(f"{name}={value}" for name, value in parts.items()))
     return [(f"index{number}", line) for number, line in enumerate(lines)]
 
 
 def _session() -> Session:
-    session = THREAD_STATE.running.session
+    session = THREAD_STATE.running_command.session
     assert session is not None, "this can only be used while a command is running on a node"
     return session
 
@@ -50,7 +50,7 @@ def _database() -> Database:
 
 def metadata() -> Mapping[bytes, ExtensionMetadata]:
     """Return the metadata of the client's database, keyed by name."""
-    return _database().metadata
+    return _database().extension_metadata
 
 
 def set_metadata(
@@ -64,18 +64,18 @@ def set_metadata(
     """
     check_metadata_command(command, declared_flags)
     database = _database()
-    database.metadata.pop(name, None)  # Move it last: it may depend on newer entries.
-    database.metadata[name] = ExtensionMetadata(command, value)
-    _propagate_change(change or command)
+    database.extension_metadata.pop(name, None)  # Move it last: it may depend on newer entries.
+    database.extension_metadata[name] = ExtensionMetadata(command, value)
+    _propagate_metadata_change(change or command)
 
 
 def delete_metadata(name: bytes, command: Sequence[bytes]) -> None:
     """Delete a metadata entry, and propagate `command` to replicas and the AOF."""
-    del _database().metadata[name]
-    _propagate_change(command)
+    del _database().extension_metadata[name]
+    _propagate_metadata_change(command)
 
 
-def _propagate_change(command: Sequence[bytes]) -> None:
+def _propagate_metadata_change(command: Sequence[bytes]) -> None:
     register_watched_prefixes(_session().context.keyspace)
     update_memory_usage()
     database = _database()
@@ -87,7 +87,7 @@ def update_memory_usage() -> None:
     """Update the node's memory usage after changing the `used_bytes` of a scratch value."""
     keyspace = _session().context.keyspace
     if keyspace.budget.is_limited:
-        keyspace.measure_metadata()
+        keyspace.measure_extension_metadata()
 
 
 def is_clustered() -> bool:
@@ -112,12 +112,12 @@ def scratch() -> dict[Any, Any]:
     Scratch data is neither persisted nor replicated. If a value has a `used_bytes` attribute, it
     counts toward `maxmemory`.
     """
-    return _database().scratch
+    return _database().extension_scratch_data
 
 
 def scratch_limit_bytes() -> int:
     """Return the size limit in bytes for a cache in `scratch()`, or 0 outside a command."""
-    session = THREAD_STATE.running.session
+    session = THREAD_STATE.running_command.session
     if session is None:
         return 0
     return session.context.config.maxmemory // _CACHE_MAXMEMORY_DIVISOR or sys.maxsize
@@ -126,7 +126,7 @@ def scratch_limit_bytes() -> int:
 def can_read_key(key: bytes) -> bool:
     """Return whether the client may read a key that isn't one of the command's arguments."""
     session = _session()
-    return session.account.may_read_key(key, session.db.index)
+    return session.acl_user.may_read_key(key, session.db.index)
 
 
 def can_access_prefix(prefix: bytes, *, writes: bool = False) -> bool:
@@ -135,7 +135,7 @@ def can_access_prefix(prefix: bytes, *, writes: bool = False) -> bool:
     If `writes` is true, write access is required as well.
     """
     session = _session()
-    return session.account.may_use_prefix(prefix, session.db.index, writes=writes)
+    return session.acl_user.may_use_prefix(prefix, session.db.index, writes=writes)
 
 
 def require_access_to_all_keys(*, writes: bool = False) -> None:
@@ -156,7 +156,11 @@ def key_names() -> Iterator[bytes]:
 def peek(key: bytes) -> Any:
     """Return any key's value in the format of `Change.value`, or None if it doesn't exist."""
     database = _database()
-    return plain(database.stored(key)) if database.is_unexpired(key) else None
+    return (
+        to_extension_value(database.get_even_if_expired(key))
+        if database.is_unexpired(key)
+        else None
+    )
 
 
 def filter_expired_keys(keys: Iterable[bytes]) -> list[bytes]:
@@ -172,5 +176,5 @@ def delete_keys(keys: Iterable[bytes]) -> None:
     database = _database()
     for key in keys:
         if database.delete(key):
-            database.changed(key, "g", b"del")
+            database.record_change(key, "g", b"del")
             database.effects.propagate_instead(database.index, (b"DEL", key))

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from attrs import astuple, frozen
 
-from ...slots.keyspec import KeySpec, key_range, keynum, one_key
+from ...slots.keyspec import KeySpec, key_range_spec, keynum_spec, single_key_spec
 from ..data.module_types import register_lazy_type, unregister_lazy_type
 from ..dispatch import registry
 from ..dispatch.acl.catalog import catalog
@@ -40,7 +40,7 @@ _ACL_CATEGORY_BY_PREFIX: Final = {
 
 #: The name and version of the Redis module that each built-in module replaces: clients look for
 #: them in MODULE LIST.
-_REDIS_MODULES: Final = {
+_REDIS_MODULE_NAME_AND_VERSION: Final = {
     "bloom": ("bf", REDIS_VERSION_NUMBER),
     "json": ("ReJSON", REDIS_VERSION_NUMBER),
     "search": ("search", REDIS_VERSION_NUMBER),
@@ -63,7 +63,7 @@ class CommandDeclaration:
     arity: int
     #: The key positions: `1` is the first argument, `1:-1:3` is every third argument from the first
     #: to the last, and `#2` means that the second argument is the number of keys.
-    keys: str
+    key_positions: str
     complexity: str
     summary: str
 
@@ -71,7 +71,7 @@ class CommandDeclaration:
     def name(self) -> str:
         return self.syntax.partition(" ")[0]
 
-    def row(self) -> list[str]:
+    def tsv_row(self) -> list[str]:
         """Return this command's row in `commands.tsv`."""
         return [*map(str, astuple(self))]
 
@@ -79,15 +79,15 @@ class CommandDeclaration:
         """Convert `keys` to key specs. A write command only writes to the keys of the first."""
         is_write = "write" in self.flags.split()
         specs: list[KeySpec] = []
-        for position in self.keys.split():
+        for position in self.key_positions.split():
             access = ("RO", "ACCESS") if specs or not is_write else ("RW", "ACCESS", "UPDATE")
             if position.startswith("#"):
-                specs.append(keynum(int(position[1:]), *access))
+                specs.append(keynum_spec(int(position[1:]), *access))
             elif ":" in position:
                 first, last, step = map(int, position.split(":"))
-                specs.append(key_range(first, *access, last=last, step=step))
+                specs.append(key_range_spec(first, *access, last=last, step=step))
             else:
-                specs.append(one_key(int(position), *access))
+                specs.append(single_key_spec(int(position), *access))
         return specs
 
 
@@ -98,7 +98,7 @@ _MODULE_BY_COMMAND: Final[dict[str, str]] = {}
 _MODULE_BY_TYPE: Final[dict[str, str]] = {}
 
 
-def declare(declaration: CommandDeclaration, run: CommandFunction) -> None:
+def declare_command(declaration: CommandDeclaration, run: CommandFunction) -> None:
     """Declare a command, or provide the implementation of a command in `commands.tsv`."""
     name = declaration.name
     if name in LOADED_EXTENSION_COMMANDS or (
@@ -107,7 +107,7 @@ def declare(declaration: CommandDeclaration, run: CommandFunction) -> None:
         raise ExtensionError(f"the command {name} already exists")
     LOADED_EXTENSION_COMMANDS[name] = (declaration, run)
     if name not in _MODULE_BY_COMMAND:
-        _register(declaration, run)
+        _register_command(declaration, run)
         catalog.cache_clear()
 
 
@@ -117,7 +117,7 @@ def declared_flags(name: bytes) -> list[str]:
     return [] if found is None else found[0].flags.split()
 
 
-def _register(declaration: CommandDeclaration, run: CommandFunction) -> None:
+def _register_command(declaration: CommandDeclaration, run: CommandFunction) -> None:
     prefix, dot, _ = declaration.name.lower().partition(".")
     module = _MODULE_BY_COMMAND.get(declaration.name, "")
     category = (
@@ -126,7 +126,7 @@ def _register(declaration: CommandDeclaration, run: CommandFunction) -> None:
         else _ACL_CATEGORY_BY_PREFIX.get(module, "")
     )
     if category:
-        registry.add_category(category)
+        registry.add_acl_category(category)
     run.__doc__, flags = declaration.summary, declaration.flags.split()
     registry.since("1.0.0", declaration.complexity)(run)
     registry.command(
@@ -158,7 +158,7 @@ def _declare_builtin_modules() -> None:
         syntax, flags, arity, keys, complexity, summary = rest
         declaration = CommandDeclaration(syntax, flags, int(arity), keys, complexity, summary)
         _MODULE_BY_COMMAND[declaration.name] = module
-        _register(declaration, _lazy_command(module, declaration.name))
+        _register_command(declaration, _make_importing_stub(module, declaration.name))
         MODULE_IMPORTERS[declaration.name.encode()] = _make_module_importer(module)
 
 
@@ -166,13 +166,13 @@ def _make_module_importer(module: str) -> Callable[[], object]:
     return lambda: THREAD_STATE.import_module(f"{_MODULES_PACKAGE}.{module}")
 
 
-def _lazy_command(module: str, name: str) -> CommandFunction:
+def _make_importing_stub(module: str, name: str) -> CommandFunction:
     """Return a stub that imports the module when the command is first called on a node."""
 
     def run(session: Session, args: list[bytes], parts: NodeParts) -> bytes:
         _make_module_importer(module)()
-        parts[KeyChangeWatchers].attach()
-        commands = parts[Gate].commands
+        parts[KeyChangeWatchers].attach_new_callbacks()
+        commands = parts[Gate].commands_by_original_name
         for each, owner in _MODULE_BY_COMMAND.items():
             command = commands.get(each.encode())
             if owner == module and command is not None:
@@ -187,7 +187,7 @@ def module_list_entries() -> list[dict[str, Any]]:
     present = {owner for name, owner in _MODULE_BY_COMMAND.items() if registry.is_declared(name)}
     return [
         {"name": redis_name, "ver": version, "path": "", "args": []}
-        for module, (redis_name, version) in _REDIS_MODULES.items()
+        for module, (redis_name, version) in _REDIS_MODULE_NAME_AND_VERSION.items()
         if module in present
     ]
 

@@ -14,13 +14,13 @@ from typing import Any, Final, Generic, TypeVar
 
 import hiredis
 
-from ..core import ArgumentReader, Caller, ValueCommand, encode_reply
+from ..core import ArgumentReader, ScriptLikeCommand, SingleValueCommandBase, encode_reply
 from ..data.database import Database
 from ..data.module_types import Value
-from ..dispatch.parts import PerNodeFunction
+from ..dispatch.parts import FunctionBuiltFromParts
 from ..dispatch.registry import CommandFunction
 from ..dispatch.session import Session
-from ..errors import NO_SUCH_KEY, AlreadyCountedError, CommandError
+from ..errors import NO_SUCH_KEY, CommandError, CountedScriptCallError
 from ..formats.rewriting import commands_to_replace_key
 from ..resp.encoder import RESP3
 from ..scripting.lua_states import LuaStateFactory
@@ -32,8 +32,10 @@ from .work import SuspendedCommands
 T = TypeVar("T")
 V = TypeVar("V", bound=Value)
 
-_READ_ONLY_RULES: Final = ScriptPermissions(read_only=True, allow_oom=False, allow_cross_slot=False)
-_READ_WRITE_RULES: Final = ScriptPermissions(
+_READ_ONLY_CALL_PERMISSIONS: Final = ScriptPermissions(
+    read_only=True, allow_oom=False, allow_cross_slot=False
+)
+_READ_WRITE_CALL_PERMISSIONS: Final = ScriptPermissions(
     read_only=False, allow_oom=False, allow_cross_slot=False
 )
 
@@ -82,7 +84,7 @@ def _may_leave_partial_changes(failure: Exception) -> bool:
     )
 
 
-class CallError(Error, AlreadyCountedError):
+class CallError(Error, CountedScriptCallError):
     """A command that an extension ran via `call` failed."""
 
     def __init__(self, text: str) -> None:
@@ -102,7 +104,7 @@ class Key(Generic[V]):
         "_is_assigned",
         "_is_emptied",
         "_is_new",
-        "_is_read",
+        "_is_value_fetched",
         "_is_write",
         "_value",
         "_value_type",
@@ -113,7 +115,7 @@ class Key(Generic[V]):
         self.name = name
         self._value_type, self._database, self._is_write = kind, database, is_write
         self._value: V | None = None
-        self._is_read = self._is_assigned = self._is_new = self._is_emptied = False
+        self._is_value_fetched = self._is_assigned = self._is_new = self._is_emptied = False
 
     @property
     def value(self) -> V | None:
@@ -122,19 +124,19 @@ class Key(Generic[V]):
         Reading it raises `Error` if the key holds another type. Assigning a value replaces the old
         one and clears the TTL, like SET. Assigning None deletes the key.
         """
-        if not self._is_read:
+        if not self._is_value_fetched:
             database = self._database
-            found = database.for_write(self.name) if self._is_write else database.get(self.name)
+            found = database.get_for_write(self.name) if self._is_write else database.get(self.name)
             if found is not None and not isinstance(found, self._value_type):
                 raise WrongTypeError
-            self._value, self._is_read = found, True
+            self._value, self._is_value_fetched = found, True
         return self._value
 
     @value.setter
     def value(self, value: V | None) -> None:
         if not self._is_write:
             raise TypeError("only a command with the flag `write` can change a key")
-        self._value, self._is_read, self._is_assigned = value, True, True
+        self._value, self._is_value_fetched, self._is_assigned = value, True, True
 
     @property
     def exists(self) -> bool:
@@ -145,7 +147,7 @@ class Key(Generic[V]):
         """Return another key in the same slot, for commands that look up keys themselves."""
         key: Key[V] = Key(name, self._value_type, self._database, is_write)
         if is_write:
-            THREAD_STATE.running.keys.append(key)
+            THREAD_STATE.running_command.writable_keys.append(key)
         return key
 
     @property
@@ -181,14 +183,14 @@ class Key(Generic[V]):
             return
         if not self._is_assigned:
             if value is not None and not is_unchanged:
-                database.changed(name, "d", event)
+                database.record_change(name, "d", event)
         elif value is not None:
             database.set(name, value)
-            database.changed(name, "d", event)
+            database.record_change(name, "d", event)
         elif database.delete(name):
             if self._is_emptied:
-                database.changed(name, "d", event)
-            database.changed(name, "g", b"del")
+                database.record_change(name, "d", event)
+            database.record_change(name, "g", b"del")
 
     def commit_before_suspend(self, event: bytes, *, is_unchanged: bool) -> None:
         """Commit the changes of a function that is being suspended. Internal to this package.
@@ -204,35 +206,37 @@ class Key(Generic[V]):
             if self._value is not None:
                 commands = commands_to_replace_key(name, self._value, database.expiry(name))
             database.effects.propagate_instead(database.index, *commands)
-        self._is_read = self._is_assigned = self._is_new = self._is_emptied = False
+        self._is_value_fetched = self._is_assigned = self._is_new = self._is_emptied = False
 
     def propagate_after_failure(self, event: bytes) -> None:
         """Resend the value to replicas and the AOF after a failure. Internal to this package."""
         if self._value is not None and not self._is_assigned:
-            propagate_whole_value(self._database, self.name, self._value, event)
+            propagate_value_after_failure(self._database, self.name, self._value, event)
 
 
-def propagate_whole_value(database: Database, key: bytes, value: Value, event: bytes) -> None:
+def propagate_value_after_failure(
+    database: Database, key: bytes, value: Value, event: bytes
+) -> None:
     """Send an entire value to replicas and the AOF after a function failed to modify it."""
     try:
         # The serializable state may be older than the state that the function left behind.
         value = value.copy()
         commands = [*commands_to_replace_key(key, value, database.expiry(key))]
-        database.replace(key, value)
+        database.set_without_event(key, value)
     except Exception:
         # A value in this state would also make snapshots and full syncs fail.
         database.delete(key)
-        database.changed(key, "g", b"del")
+        database.record_change(key, "g", b"del")
         database.effects.propagate_instead(database.index, (b"DEL", key))
         raise
-    database.changed(key, "d", event)
+    database.record_change(key, "d", event)
     database.effects.propagate_instead(database.index, *commands)
 
 
 # --- functions that take values -------------------------------------------------------------------
 
 
-class SingleValueCommand(ValueCommand):
+class SingleValueCommand(SingleValueCommandBase):
     """A command whose function takes the value of its only key as the first argument.
 
     `reader` converts the arguments after the key. If the key doesn't exist, a write command
@@ -251,12 +255,17 @@ class SingleValueCommand(ValueCommand):
         may_be_missing: bool,
         ignores_other_types: bool,
     ) -> None:
-        self.here, self.function, self.kind, self.event = THREAD_STATE, function, kind, event
-        self.reader, self.is_write = reader, is_write
+        self.thread_local, self.function, self.value_type, self.keyspace_event = (
+            THREAD_STATE,
+            function,
+            kind,
+            event,
+        )
+        self.arg_reader, self.is_write = reader, is_write
         self._may_be_missing, self._ignores_other_types = may_be_missing, ignores_other_types
 
-    def substitute_value(self, found: Any) -> Any:
-        if isinstance(found, self.kind):
+    def value_if_missing_or_wrong_type(self, found: Any) -> Any:
+        if isinstance(found, self.value_type):
             return found
         if found is not None and not self._ignores_other_types:
             raise WrongTypeError
@@ -264,14 +273,14 @@ class SingleValueCommand(ValueCommand):
             return None
         if not self.is_write:
             raise NO_SUCH_KEY
-        return self.kind()
+        return self.value_type()
 
     def on_failure(self, database: Database, key: bytes, value: Any, failure: Exception) -> None:
-        if isinstance(value, self.kind) and _may_leave_partial_changes(failure):
-            propagate_whole_value(database, key, value, self.event)
+        if isinstance(value, self.value_type) and _may_leave_partial_changes(failure):
+            propagate_value_after_failure(database, key, value, self.keyspace_event)
 
 
-def make_keys_command(
+def wrap_key_function(
     function: Callable[..., Any],
     event: bytes,
     reader: ArgumentReader,
@@ -281,10 +290,10 @@ def make_keys_command(
     """Wrap a function with any other key layout as a command. `reader` opens the keys."""
 
     def read_command(session: Session, args: list[bytes]) -> bytes:
-        running = THREAD_STATE.running
+        running = THREAD_STATE.running_command
         running.session = session
         arguments = reader.read(args)
-        started_ns = running.begin(session, function)
+        started_ns = running.start_offset(session, function)
         try:
             result = function(*arguments)
         finally:
@@ -293,10 +302,14 @@ def make_keys_command(
 
     def write_command(session: Session, args: list[bytes]) -> bytes:
         keys: list[Key[Any]] = []
-        running = THREAD_STATE.running
-        running.session, running.is_unchanged, running.keys = session, False, keys
+        running = THREAD_STATE.running_command
+        running.session, running.has_declared_no_change, running.writable_keys = (
+            session,
+            False,
+            keys,
+        )
         arguments = reader.read(args)
-        started_ns = running.begin(session, function)
+        started_ns = running.start_offset(session, function)
         try:
             result = function(*arguments)
         except Exception as failure:
@@ -305,9 +318,9 @@ def make_keys_command(
             raise
         finally:
             running.end(started_ns)
-            running.keys = []  # Don't keep their values alive after a DEL.
+            running.writable_keys = []  # Don't keep their values alive after a DEL.
         for key in keys:
-            key.commit(event, is_unchanged=running.is_unchanged)
+            key.commit(event, is_unchanged=running.has_declared_no_change)
         return encode_reply(running, session, result, True)
 
     return write_command if is_write else read_command
@@ -316,7 +329,7 @@ def make_keys_command(
 # --- functions with `call` -----------------------------------------------------------------------
 
 
-class Call(Caller):
+class Call(ScriptLikeCommand):
     """Run a command from an extension function: `call("HGET", key, field)`.
 
     Replies are converted to Python values: bytes, int, float, None, list or dict. An error reply
@@ -332,47 +345,53 @@ class Call(Caller):
         *,
         is_write: bool,
     ) -> None:
-        self.here, self.loop, self.state = THREAD_STATE, lua_states.loop, lua_states.running
-        self.function, self.reader, self.first_key = function, reader, first_key
-        self.rules = _READ_WRITE_RULES if is_write else _READ_ONLY_RULES
+        self.thread_local, self.loop, self.script_state = (
+            THREAD_STATE,
+            lua_states.loop,
+            lua_states.running_script,
+        )
+        self.function, self.arg_reader, self.first_key = function, reader, first_key
+        self.command_rules = (
+            _READ_WRITE_CALL_PERMISSIONS if is_write else _READ_ONLY_CALL_PERMISSIONS
+        )
         self.encoder, self.decoder = RESP3, hiredis.Reader()
-        self._run = lua_states.calls.run
+        self._run = lua_states.script_calls.run
 
-    def run_checked(self, args: list[bytes]) -> bytes:
+    def run_nested_in_python(self, args: list[bytes]) -> bytes:
         return self._run(args)
 
-    def on_timeout(self) -> None:
+    def raise_timeout(self) -> None:
         raise TimeLimitError
 
-    def on_error(self, text: str) -> None:
+    def raise_error_reply(self, text: str) -> None:
         raise CallError(text)
 
 
 @contextmanager
-def _call_scope(call: Call, session: Session, args: list[bytes]) -> Iterator[None]:
+def _enable_call_in_section(call: Call, session: Session, args: list[bytes]) -> Iterator[None]:
     """Enable `call` for a section of a function, which is atomic to other clients."""
-    before = call.enter(session, args)
+    before = call.begin_nested_calls(session, args)
     try:
         yield
     finally:
-        call.leave(session, before)
+        call.end_nested_calls(session, before)
 
 
-def make_calling_command(
+def wrap_function_using_call(
     function: Callable[..., Any], reader: ArgumentReader, first_key: int, *, is_write: bool
 ) -> CommandFunction:
     """Wrap a function that calls other commands as a command."""
 
     def make(lua_states: LuaStateFactory) -> CommandFunction:
-        return Call(lua_states, function, reader, first_key, is_write=is_write).serve
+        return Call(lua_states, function, reader, first_key, is_write=is_write).run_function
 
-    return PerNodeFunction(make)
+    return FunctionBuiltFromParts(make)
 
 
 # --- functions that wait -------------------------------------------------------------------------
 
 
-class _KeyScope:
+class _KeyAccessSection:
     """A context manager for a section of a generator function that accesses keys."""
 
     def __init__(
@@ -382,20 +401,20 @@ class _KeyScope:
         self._started_ns = 0
 
     def __enter__(self) -> None:
-        running = THREAD_STATE.running
-        running.is_unchanged = False
-        self._started_ns = running.begin(self._session, self._function)
+        running = THREAD_STATE.running_command
+        running.has_declared_no_change = False
+        self._started_ns = running.start_offset(self._session, self._function)
 
     def __exit__(self, kind: object, failure: BaseException | None, trace: object) -> None:
-        running = THREAD_STATE.running
+        running = THREAD_STATE.running_command
         running.end(self._started_ns)
         if isinstance(failure, Exception) and not _may_leave_partial_changes(failure):
             return
         for key in self._keys:
-            key.commit_before_suspend(self._event, is_unchanged=running.is_unchanged)
+            key.commit_before_suspend(self._event, is_unchanged=running.has_declared_no_change)
 
 
-def make_generator_command(
+def wrap_generator_function(
     function: Callable[..., Any],
     reader: ArgumentReader,
     event: bytes,
@@ -414,10 +433,10 @@ def make_generator_command(
         watchers: KeyChangeWatchers,
     ) -> bytes:
         if not session.may_block:
-            watchers.catch_up()  # A search must see its own transaction's writes.
+            watchers.report_pending_changes()  # A search must see its own transaction's writes.
         keys: list[Key[Any]] = []
-        running = THREAD_STATE.running
-        running.session, running.keys = session, keys
+        running = THREAD_STATE.running_command
+        running.session, running.writable_keys = session, keys
         arguments = reader.read(args)
 
         def reply(result: Any) -> bytes:
@@ -425,9 +444,9 @@ def make_generator_command(
 
         if has_call:
             call = Call(lua_states, function, reader, first_key, is_write=is_write)
-            call_scope = partial(_call_scope, call, session, args)
+            call_scope = partial(_enable_call_in_section, call, session, args)
             return workers.run(session, function(call, *arguments), call_scope, reply)
-        key_scope = partial(_KeyScope, function, session, keys, event)
+        key_scope = partial(_KeyAccessSection, function, session, keys, event)
         return workers.run(session, function(*arguments), key_scope, reply)
 
     return run

@@ -16,15 +16,21 @@ from ..dispatch.session import Session
 from ..errors import OUT_OF_MEMORY
 from ..formats.rdb.lengths import MAX_STRING_BYTES
 from ..resp.encoder import Status
-from .arguments import Converter, Reader, converter_of, infer_key_positions, unwrap_optional
-from .declaring import CommandDeclaration, ExtensionError, declare
+from .arguments import (
+    CommandArgumentParser,
+    Converter,
+    converter_of,
+    infer_key_positions,
+    unwrap_optional,
+)
+from .declaring import CommandDeclaration, ExtensionError, declare_command
 from .execution import (
     Error,
     Key,
     SingleValueCommand,
-    make_calling_command,
-    make_generator_command,
-    make_keys_command,
+    wrap_function_using_call,
+    wrap_generator_function,
+    wrap_key_function,
 )
 from .running import THREAD_STATE
 
@@ -42,14 +48,14 @@ _CALL_PARAMETER_NAME: Final = "call"
 
 def unchanged(result: T) -> T:
     """Mark the command as having changed nothing, so it isn't propagated; return `result`."""
-    running = THREAD_STATE.running
-    running.is_unchanged = True
+    running = THREAD_STATE.running_command
+    running.has_declared_no_change = True
     return result
 
 
 def _session() -> Session:
     """Return the session of the client whose command is running."""
-    session = THREAD_STATE.running.session
+    session = THREAD_STATE.running_command.session
     assert session is not None, "this can only be used while a command is running on a node"
     return session
 
@@ -61,7 +67,7 @@ def now_ms() -> int:
 
 def monotonic_ns() -> int:
     """Return the value of a monotonic clock in nanoseconds, for measuring durations."""
-    return _session().context.timer()
+    return _session().context.timer_ns()
 
 
 def random_generator() -> RandomGenerator:
@@ -93,7 +99,7 @@ def check_memory(size_bytes: int) -> None:
     Call this before creating the value. Memory used by evictable keys counts as available, because
     they are evicted before the next command.
     """
-    session = THREAD_STATE.running.session
+    session = THREAD_STATE.running_command.session
     if session is None or session.context.clock.is_replaying:
         return  # For example, while loading a file.
     keyspace = session.context.keyspace
@@ -141,7 +147,7 @@ def command(
         summary = function.__doc__.strip().splitlines()[0].rstrip(".")
         words = arity_of(syntax) if arity is None else arity
         declaration = CommandDeclaration(syntax, flags, words, key_positions, complexity, summary)
-        declare(declaration, run)
+        declare_command(declaration, run)
         return function
 
     return declare_function
@@ -164,7 +170,7 @@ def _make_handler(
     has_call = bool(parameters) and parameters[0].name == _CALL_PARAMETER_NAME
     parameters = parameters[has_call:]
     event = name.lower().encode()
-    has_values = any(_value_class(each.annotation) for each in parameters)
+    has_values = any(_value_class_of_annotation(each.annotation) for each in parameters)
     if has_call and has_values and is_write:
         raise TypeError("a command that writes takes either `call` or values, not both")
     first_key = (
@@ -172,7 +178,9 @@ def _make_handler(
         if key_positions and key_positions[0] != "#"
         else 0
     )
-    if isgeneratorfunction(function) and any(_takes_value(each.annotation) for each in parameters):
+    if isgeneratorfunction(function) and any(
+        _takes_value_instead_of_key(each.annotation) for each in parameters
+    ):
         raise TypeError(
             "a command with `yield` needs `Key` parameters, because other clients can change "
             "values while it is suspended"
@@ -191,19 +199,19 @@ def _make_handler(
         )
     reader = _build_argument_reader(arguments, parameters, 1, is_write=is_write)
     if isgeneratorfunction(function):
-        return make_generator_command(
+        return wrap_generator_function(
             function, reader, event, first_key, has_call=has_call, is_write=is_write
         )
     if not has_call:
-        return make_keys_command(function, event, reader, is_write=is_write)
-    return make_calling_command(function, reader, first_key, is_write=is_write)
+        return wrap_key_function(function, event, reader, is_write=is_write)
+    return wrap_function_using_call(function, reader, first_key, is_write=is_write)
 
 
-def _value_class(annotation: Any) -> type[Value] | None:
+def _value_class_of_annotation(annotation: Any) -> type[Value] | None:
     """Return the `Value` subclass in an annotation, or None if there isn't one."""
     kind, _ = unwrap_optional(annotation)
     if get_origin(kind) in (list, tuple):
-        return next(filter(None, map(_value_class, get_args(kind))), None)
+        return next(filter(None, map(_value_class_of_annotation, get_args(kind))), None)
     if get_origin(kind) is Key:
         kind = get_args(kind)[0]
     return kind if isinstance(kind, type) and issubclass(kind, Value) else None
@@ -217,12 +225,12 @@ def _is_maybe_annotation(annotation: Any) -> bool:
     )
 
 
-def _takes_value(annotation: Any) -> bool:
+def _takes_value_instead_of_key(annotation: Any) -> bool:
     """Return whether a parameter takes values directly, rather than `Key` objects."""
     kind, _ = unwrap_optional(annotation)
     if get_origin(kind) in (list, tuple):
-        return any(map(_takes_value, get_args(kind)))
-    return get_origin(kind) is not Key and _value_class(kind) is not None
+        return any(map(_takes_value_instead_of_key, get_args(kind)))
+    return get_origin(kind) is not Key and _value_class_of_annotation(kind) is not None
 
 
 def _is_single_value_command(arguments: tuple[Argument, ...], parameters: list[Parameter]) -> bool:
@@ -234,7 +242,7 @@ def _is_single_value_command(arguments: tuple[Argument, ...], parameters: list[P
         isinstance(kind, type)
         and issubclass(kind, Value)
         and not arguments[0].is_multiple
-        and not any(_value_class(each.annotation) for each in parameters[1:])
+        and not any(_value_class_of_annotation(each.annotation) for each in parameters[1:])
     )
 
 
@@ -264,7 +272,7 @@ def _build_argument_reader(
     def find(argument: Argument, annotation: Any) -> Converter | None:
         if argument.type is ArgumentType.KEY:
             seen.append(argument)
-            if _value_class(annotation) is not None:
+            if _value_class_of_annotation(annotation) is not None:
                 # Only the first key argument is writable.
                 return _make_key_converter(annotation, is_write=is_write and len(seen) == 1)
         return converter_of(annotation)
@@ -275,7 +283,9 @@ def _build_argument_reader(
         converters = enumerate(map(find, arguments, annotations))
         return ArgumentReader(first, [(index, each) for index, each in converters if each], None)
     defaults = [each.default for each in parameters]
-    return ArgumentReader(first, [], Reader(arguments, annotations, defaults, find).read)
+    return ArgumentReader(
+        first, [], CommandArgumentParser(arguments, annotations, defaults, find).parse_args
+    )
 
 
 def _make_key_converter(annotation: Any, *, is_write: bool) -> Converter:
@@ -302,10 +312,10 @@ def _make_key_converter(annotation: Any, *, is_write: bool) -> Converter:
 
 
 def _open_key(name: bytes, kind: type[Value], is_write: bool) -> Key[Any]:
-    session = THREAD_STATE.running.session
+    session = THREAD_STATE.running_command.session
     assert session is not None
     key: Key[Any] = Key(name, kind, session.db, is_write)
     if is_write:
         # Register the key so that the function's changes are committed.
-        THREAD_STATE.running.keys.append(key)
+        THREAD_STATE.running_command.writable_keys.append(key)
     return key

@@ -6,8 +6,8 @@ from importlib import import_module
 from threading import local
 from typing import Any, Final, Protocol
 
-from ..core import Frame
-from ..dispatch.session import UNCOUNTED_OUTPUT_BYTES, Session
+from ..core import ExtensionFrame
+from ..dispatch.session import OUTPUT_LIMIT_EXEMPT_BYTES, Session
 from ..resp.encoder import ReplyTooLargeError
 from .budget import Budget, command_memory_limit, memory_limit_error
 
@@ -21,7 +21,7 @@ class Watchdog(Protocol):
     def start(self) -> None:
         """Start monitoring. Called by the first function that runs after an idle period."""
 
-    def sampled_line(self, number: int) -> int | None:
+    def slow_function_line(self, number: int) -> int | None:
         """Return a line at which the slow function was sampled, or None."""
 
 
@@ -29,49 +29,49 @@ def _unlimited_budget() -> Budget:
     return Budget(None, int)
 
 
-class RunningCommand(Frame):
+class RunningCommand(ExtensionFrame):
     """The running command of a node."""
 
     __slots__ = (
         "_budget",
         "_budget_command_number",
-        "_last_warning_ms",
-        "guard",
-        "keys",
-        "update_budget",
+        "_last_slow_warning_ms",
+        "index_update_budget",
+        "watchdog",
+        "writable_keys",
     )
     session: Session | None
 
     def __init__(self) -> None:
         super().__init__()
         #: The keys that the function may modify.
-        self.keys: list[Any] = []
+        self.writable_keys: list[Any] = []
         #: Set by the runtime.
-        self.guard: Watchdog | None = None
-        self._last_warning_ms: dict[Callable[..., Any], int] = {}
+        self.watchdog: Watchdog | None = None
+        self._last_slow_warning_ms: dict[Callable[..., Any], int] = {}
         #: The budget, and the number of the command that it belongs to. It is created lazily,
         #: because most commands don't need one.
         self._budget, self._budget_command_number = _unlimited_budget(), -1
         #: Set during an index update, which is exempt from the time limit.
-        self.update_budget: Budget | None = None
+        self.index_update_budget: Budget | None = None
 
     def budget(self) -> Budget:
         """Return the budget of the running index update or command."""
-        if self.update_budget is not None:
-            return self.update_budget
+        if self.index_update_budget is not None:
+            return self.index_update_budget
         if self.function is None or self.session is None:
             return _unlimited_budget()
-        if self._budget_command_number != self.number:
+        if self._budget_command_number != self.command_number:
             context = self.session.context
             # A replica must apply its primary's writes regardless of its own limits.
             is_limited, reply_limit_bytes = (
                 not context.clock.is_replaying,
                 self.session.reply_limit_bytes,
             )
-            self.use(
+            self.set_budget(
                 Budget(
                     context.config,
-                    context.timer,
+                    context.timer_ns,
                     context.log,
                     is_limited=is_limited,
                     reply_limit_bytes=reply_limit_bytes,
@@ -79,16 +79,16 @@ class RunningCommand(Frame):
             )
         return self._budget
 
-    def use(self, budget: Budget) -> None:
+    def set_budget(self, budget: Budget) -> None:
         """Make this the budget of the running function."""
-        self._budget, self._budget_command_number = budget, self.number
+        self._budget, self._budget_command_number = budget, self.command_number
 
-    def encode_within_limits(self, session: Session, result: Any, is_write: bool) -> bytes:
+    def encode_reply_within_limits(self, session: Session, result: Any, is_write: bool) -> bytes:
         context = session.context
         if context.clock.is_replaying:
             return session.encoder.encode(result)
         limit = command_memory_limit(context.config)
-        reply_limit_bytes = max(session.reply_limit_bytes or limit, UNCOUNTED_OUTPUT_BYTES)
+        reply_limit_bytes = max(session.reply_limit_bytes or limit, OUTPUT_LIMIT_EXEMPT_BYTES)
         try:
             return session.encoder.encode(result, min(reply_limit_bytes, limit))
         except ReplyTooLargeError:
@@ -98,22 +98,24 @@ class RunningCommand(Frame):
             raise memory_limit_error(limit) from None
 
     def on_unmonitored(self) -> None:
-        if self.guard is not None:
-            self.guard.start()
+        if self.watchdog is not None:
+            self.watchdog.start()
 
     def on_slow(self, function: Callable[..., Any], elapsed_ns: int) -> None:
         session, elapsed_ms = self.session, elapsed_ns // 1_000_000
         assert session is not None
         now_ms = session.context.clock.now_ms
-        is_stopped = self.late == self.number
+        is_stopped = self.timed_out_command_number == self.command_number
         if (
             not is_stopped
-            and now_ms - self._last_warning_ms.get(function, -_SLOW_WARNING_INTERVAL_MS)
+            and now_ms - self._last_slow_warning_ms.get(function, -_SLOW_WARNING_INTERVAL_MS)
             < _SLOW_WARNING_INTERVAL_MS
         ):
             return
-        self._last_warning_ms[function] = now_ms
-        line = None if self.guard is None else self.guard.sampled_line(self.number)
+        self._last_slow_warning_ms[function] = now_ms
+        line = (
+            None if self.watchdog is None else self.watchdog.slow_function_line(self.command_number)
+        )
         code = function.__code__
         outcome = " It was stopped after `extension-time-limit`." if is_stopped else ""
         session.context.log.warning(
@@ -127,7 +129,7 @@ class _ThreadState(local):
     """Per-thread state. Each thread may run a node, which runs one command at a time."""
 
     def __init__(self) -> None:
-        self.running = RunningCommand()
+        self.running_command = RunningCommand()
         #: Imports a built-in module. The runtime substitutes an implementation that keeps a cluster
         #: node alive during the import.
         self.import_module: Callable[[str], object] = import_module
@@ -139,16 +141,16 @@ THREAD_STATE: Final = _ThreadState()
 
 def budget() -> Budget:
     """Return the running command's budget. Charge it before doing work or making changes."""
-    return THREAD_STATE.running.budget()
+    return THREAD_STATE.running_command.budget()
 
 
 @contextmanager
 def index_update_budget(limits: Budget) -> Iterator[None]:
     """Run an index update with a fresh budget based on `limits`, without a time limit."""
-    running = THREAD_STATE.running
-    outer = running.update_budget
+    running = THREAD_STATE.running_command
+    outer = running.index_update_budget
     try:
-        running.update_budget = limits.for_update()
+        running.index_update_budget = limits.for_update()
         yield
     finally:
-        running.update_budget = outer
+        running.index_update_budget = outer

@@ -48,7 +48,7 @@ class Change(NamedTuple):
 
         Values of extension types are returned as is. Streams and missing keys give None.
         """
-        return plain(self.stored)
+        return to_extension_value(self.stored)
 
 
 class KeyIndex(Protocol):
@@ -65,7 +65,7 @@ class KeyIndex(Protocol):
 
 class _WatchCallback(NamedTuple):
     #: None if it has no pattern.
-    matches: Matcher | None
+    key_matcher: Matcher | None
     function: Callable[[Change], None]
     #: The common prefix of all matching keys.
     prefix: bytes
@@ -73,8 +73,8 @@ class _WatchCallback(NamedTuple):
     matches_by_value_class: bool
 
     @property
-    def watches_keys(self) -> bool:
-        return self.matches is not None or self.matches_by_value_class
+    def watches_individual_keys(self) -> bool:
+        return self.key_matcher is not None or self.matches_by_value_class
 
 
 F = TypeVar("F", bound=Callable[[Change], None])
@@ -108,7 +108,7 @@ def watches(pattern: str | type[Value] | None = None) -> Callable[[F], F]:
     return declare
 
 
-def plain(value: Any) -> Any:
+def to_extension_value(value: Any) -> Any:
     """Convert a stored value to the representation that extensions see."""
     if isinstance(value, (HashValue, ZSetValue)):
         return dict(value.items())
@@ -123,22 +123,22 @@ def plain(value: Any) -> Any:
 
 def register_watched_prefixes(keyspace: Keyspace) -> None:
     """Register the watched prefixes with the core, so that other keys aren't slowed down."""
-    prefixes = {each.prefix for each in _WATCH_CALLBACKS if each.matches is not None}
+    prefixes = {each.prefix for each in _WATCH_CALLBACKS if each.key_matcher is not None}
     for database in keyspace.existing_databases():
-        for entry in database.metadata.values():
-            prefixes.update(map(bytes, getattr(entry.value, "prefixes", ())))
+        for entry in database.extension_metadata.values():
+            prefixes.update(map(bytes, getattr(entry.built_object, "prefixes", ())))
     with_values = any(each.matches_by_value_class for each in _WATCH_CALLBACKS)
-    keyspace.effects.mark_prefixes(prefixes, with_values=with_values)
+    keyspace.effects.watch_prefixes(prefixes, with_values=with_values)
 
 
 class KeyChangeWatchers:
     """Reports the changes on one node to the `@watches` functions."""
 
-    interest: Final = ConsumerInterest(marked_slots=True)
+    interest: Final = ConsumerInterest(wants_only_watched_keys=True)
 
     def __init__(self, context: NodeContext, loading: LoadingState) -> None:
         self._context, self._keyspace = context, context.keyspace
-        self._update_budget = Budget(context.config, context.timer, context.log)
+        self._index_update_budget = Budget(context.config, context.timer_ns, context.log)
         loading.end_listeners.append(self._on_loaded)
         #: The callbacks that have received all existing keys of this node.
         self._callbacks: list[_WatchCallback] = []
@@ -150,88 +150,96 @@ class KeyChangeWatchers:
             not each.function.__module__.startswith(_BUILTIN_MODULES_PREFIX)
             for each in _WATCH_CALLBACKS
         ):
-            self.attach()
+            self.attach_new_callbacks()
 
-    def attach(self) -> None:
+    def attach_new_callbacks(self) -> None:
         """Attach the callbacks that have been declared since the last call."""
         new = [each for each in _WATCH_CALLBACKS if each not in self._callbacks]
         if new:
             self._callbacks += new
-            self._key_callbacks += [each for each in new if each.watches_keys]
+            self._key_callbacks += [each for each in new if each.watches_individual_keys]
             self._keyspace.effects.add_consumer(self)
-            self._report_all(new, self._keyspace.existing_databases())
+            self._report_all_keys(new, self._keyspace.existing_databases())
 
     def _on_loaded(self) -> None:
         existing = self._keyspace.existing_databases()
-        entries = [each for database in existing for each in database.metadata.values()]
+        entries = [each for database in existing for each in database.extension_metadata.values()]
         for each in entries:
-            MODULE_IMPORTERS.get(each.command[0], tuple)()
+            MODULE_IMPORTERS.get(each.recreate_command[0], tuple)()
         if self._callbacks:
-            self._report_all(self._callbacks, existing)
+            self._report_all_keys(self._callbacks, existing)
         if entries:
-            self.attach()
+            self.attach_new_callbacks()
 
     def on_effects(self, batch: EffectBatch) -> None:
         """Report the changes of a command."""
         keyspace = self._keyspace
         if keyspace.clock.is_loading:
             return  # All keys are reported once loading finishes.
-        for index in batch.flushed:
+        for index in batch.flushed_databases:
             databases = keyspace.existing_databases() if index < 0 else [keyspace.database(index)]
-            self._report_all(self._callbacks, databases)
-        self._report_keys(batch.touched)
+            self._report_all_keys(self._callbacks, databases)
+        self._report_keys(batch.touched_keys)
         if keyspace.budget.is_limited:
-            keyspace.measure_metadata()
+            keyspace.measure_extension_metadata()
 
-    def catch_up(self) -> None:
+    def report_pending_changes(self) -> None:
         """Report the changes that the running transaction or script has made so far.
 
         They are reported again when it ends.
         """
         if self._callbacks and not self._keyspace.clock.is_replaying:
-            self._report_keys(tuple(self._keyspace.effects.touched))
+            self._report_keys(tuple(self._keyspace.effects.touched_keys))
 
     def _report_keys(self, db_keys: Sequence[tuple[int, bytes]]) -> None:
         keyspace = self._keyspace
         # The empty prefix matches every key.
-        prefixes = b"" if keyspace.effects.marks_extension_values else keyspace.effects.prefixes
+        prefixes = (
+            b"" if keyspace.effects.watches_extension_values else keyspace.effects.watched_prefixes
+        )
         for index, group in groupby(db_keys, _GET_DATABASE_INDEX):
             database = keyspace.database(index)
-            values = {key: database.stored(key) for _, key in group if key.startswith(prefixes)}
+            values = {
+                key: database.get_even_if_expired(key)
+                for _, key in group
+                if key.startswith(prefixes)
+            }
             if database.volatile_key_count:
                 values.update({key: None for key in values if not database.is_unexpired(key)})
             self._update_indexes(database, values)
             for key, value in values.items() if self._key_callbacks else ():
-                self._report(self._key_callbacks, database, key, value)
+                self._invoke_callbacks(self._key_callbacks, database, key, value)
 
-    def _report_all(
+    def _report_all_keys(
         self, listeners: Sequence[_WatchCallback], databases: Iterable[Database]
     ) -> None:
-        key_callbacks = [each for each in listeners if each.watches_keys]
+        key_callbacks = [each for each in listeners if each.watches_individual_keys]
         for database in databases:
-            self._report(listeners, database, None, None)
+            self._invoke_callbacks(listeners, database, None, None)
             items = iter(database.unexpired_items())
             while values := dict(islice(items, _REPORT_BATCH_SIZE)):
                 if len(key_callbacks) < len(listeners):
                     self._update_indexes(database, values)
                 for key, value in values.items() if key_callbacks else ():
-                    self._report(key_callbacks, database, key, value)
+                    self._invoke_callbacks(key_callbacks, database, key, value)
         register_watched_prefixes(self._keyspace)
 
     def _update_indexes(self, database: Database, values: Mapping[bytes, Any]) -> None:
-        for name, entry in database.metadata.items():
-            prefixes = getattr(entry.value, "prefixes", ())
+        for name, entry in database.extension_metadata.items():
+            prefixes = getattr(entry.built_object, "prefixes", ())
             if own := {key: value for key, value in values.items() if key.startswith(prefixes)}:
-                index: KeyIndex = entry.value
+                index: KeyIndex = entry.built_object
                 try:
-                    index.update(own, self._update_budget)
+                    index.update(own, self._index_update_budget)
                 except Exception as failure:
                     self._context.log.exception(f"{name!r} failed for a changed key", failure)
 
-    def _report(
+    def _invoke_callbacks(
         self, listeners: Sequence[_WatchCallback], database: Database, key: bytes | None, value: Any
     ) -> None:
-        change = Change(database.index, key, value, database.metadata, database.scratch)
+        change = Change(
+            database.index, key, value, database.extension_metadata, database.extension_scratch_data
+        )
         for matches, function, _, _ in listeners:
             if matches is not None and key is not None and not matches(key):
                 continue

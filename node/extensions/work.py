@@ -39,10 +39,10 @@ class ThreadJob:
 
 
 @frozen
-class ShardRequest:
+class AllShardsRequest:
     """A request for all primaries."""
 
-    words: Sequence[bytes | str | int | float]
+    args: Sequence[bytes | str | int | float]
     allow_partial: bool = False
 
 
@@ -55,21 +55,21 @@ def run_in_thread(function: Callable[..., Any], *arguments: Any) -> ThreadJob:
 
 
 #: A job that does nothing, and therefore needs no thread.
-PAUSE: Final = ThreadJob(do_nothing, ())
+NO_OP_YIELD_JOB: Final = ThreadJob(do_nothing, ())
 
 
 def pause() -> ThreadJob:
     """Let other clients run between batches of work that accesses keys: `yield pause()`."""
-    return PAUSE
+    return NO_OP_YIELD_JOB
 
 
-def call_all_shards(*args: bytes | str | float, allow_partial: bool = False) -> ShardRequest:
+def call_all_shards(*args: bytes | str | float, allow_partial: bool = False) -> AllShardsRequest:
     """Send a request to every shard's primary: `replies = yield call_all_shards("X.LOCAL")`.
 
     If a primary doesn't respond, the `yield` raises an `Error` that identifies it. If
     `allow_partial` is true, the error is returned in place of that primary's reply instead.
     """
-    return ShardRequest(args, allow_partial)
+    return AllShardsRequest(args, allow_partial)
 
 
 #: A callback that is called in the event loop with a result or an exception.
@@ -79,7 +79,9 @@ DoneCallback = Callable[[Any, BaseException | None], None]
 class Executor(Protocol):
     """Runs jobs outside the event loop. Implemented by the runtime."""
 
-    def begin(self, session: Session, job: ThreadJob | ShardRequest, done: DoneCallback) -> None:
+    def start_offset(
+        self, session: Session, job: ThreadJob | AllShardsRequest, done: DoneCallback
+    ) -> None:
         """Start the job and call `done` when it finishes. Raise CommandError if overloaded."""
 
 
@@ -93,7 +95,7 @@ class SuspendedCommands:
         self._held_bytes_by_command: dict[_Coroutine, int] = {}
         self._held_bytes = 0
 
-    def connect(self, executor: Executor) -> None:
+    def set_executor(self, executor: Executor) -> None:
         """Run future jobs on `executor`, outside the event loop."""
         self._executor = executor
 
@@ -122,7 +124,7 @@ class SuspendedCommands:
             raise CommandError(b"ERR a transaction or script cannot query other nodes")
 
         def close() -> None:
-            self._release(coroutine)
+            self._release_held_bytes(coroutine)
             generator.close()
 
         wait = Wait("blocked", None, lambda: session.encoder.null, close)
@@ -130,23 +132,27 @@ class SuspendedCommands:
         return self._clients.park(session, wait)
 
     def _start_job(
-        self, session: Session, wait: Wait, coroutine: "_Coroutine", job: ThreadJob | ShardRequest
+        self,
+        session: Session,
+        wait: Wait,
+        coroutine: "_Coroutine",
+        job: ThreadJob | AllShardsRequest,
     ) -> None:
         assert self._executor is not None
-        self._executor.begin(
+        self._executor.start_offset(
             session,
             job,
-            lambda result, failure: self._on_done(session, wait, coroutine, result, failure),
+            lambda result, failure: self._on_job_done(session, wait, coroutine, result, failure),
         )
         self._held_bytes_by_command[coroutine] = held_bytes = (
             0 if coroutine.budget is None else coroutine.budget.used_bytes
         )
         self._held_bytes += held_bytes
 
-    def _release(self, coroutine: "_Coroutine") -> None:
+    def _release_held_bytes(self, coroutine: "_Coroutine") -> None:
         self._held_bytes -= self._held_bytes_by_command.pop(coroutine, 0)
 
-    def _on_done(
+    def _on_job_done(
         self,
         session: Session,
         wait: Wait,
@@ -154,16 +160,18 @@ class SuspendedCommands:
         result: Any,
         failure: BaseException | None,
     ) -> None:
-        self._release(coroutine)
+        self._release_held_bytes(coroutine)
         if session.wait is not wait:
             return  # The client has disconnected or been unblocked.
         effects, gate = self._context.keyspace.effects, self._gate
         previous_session, dirty_before = gate.swap_running_session(session), effects.dirty
-        started_ns = self._context.timer()
-        answer: bytes | CommandError | ThreadJob | ShardRequest
+        started_ns = self._context.timer_ns()
+        answer: bytes | CommandError | ThreadJob | AllShardsRequest
         try:
-            if wait.call is not None:
-                self._check_again(session, *wait.call, has_written=coroutine.has_written)
+            if wait.waiting_request is not None:
+                self._check_may_resume(
+                    session, *wait.waiting_request, has_written=coroutine.has_written
+                )
             answer = coroutine.resume(result, failure, self._held_bytes)
             if not isinstance(answer, bytes):
                 self._start_job(session, wait, coroutine, answer)
@@ -173,16 +181,16 @@ class SuspendedCommands:
             self._context.log.exception(f"A command of client {session.address} failed", bug)
             answer = CommandError(b"ERR internal error: the command failed, see the server's log")
         finally:
-            wait.nanoseconds += self._context.timer() - started_ns
+            wait.command_time_ns += self._context.timer_ns() - started_ns
             effects.finish_command(session.db.index, (), dirty_before)
             effects.deliver()
-            session.written_offset = effects.stream_offset
+            session.last_write_offset = effects.replication_offset
             gate.swap_running_session(previous_session)
         if isinstance(answer, bytes | CommandError):
             self._clients.unpark(session, answer)
         gate.wake_blocked()
 
-    def _check_again(
+    def _check_may_resume(
         self, session: Session, command: Command, args: list[bytes], *, has_written: bool
     ) -> None:
         """Raise CommandError if a suspended command may no longer run."""
@@ -220,7 +228,7 @@ class _Coroutine:
 
     def resume(
         self, result: Any, failure: BaseException | None, held_bytes: int | None
-    ) -> bytes | ThreadJob | ShardRequest:
+    ) -> bytes | ThreadJob | AllShardsRequest:
         """Resume the generator; return its next job, or the encoded reply if it finishes.
 
         `held_bytes` is the memory held by other suspended commands. If it is None, the step
@@ -229,9 +237,9 @@ class _Coroutine:
         job: object
         dirty_before = self._effects.dirty
         with self._turn():
-            running = THREAD_STATE.running
+            running = THREAD_STATE.running_command
             budget = self.budget = self.budget or running.budget()
-            running.use(budget)
+            running.set_budget(budget)
             if held_bytes is not None:
                 budget.renew(held_bytes)
             failure = failure or budget.timeout_error()
@@ -243,7 +251,7 @@ class _Coroutine:
             except StopIteration as end:
                 return self._reply(end.value)
         self.has_written |= self._effects.dirty != dirty_before
-        if not isinstance(job, ThreadJob | ShardRequest):
+        if not isinstance(job, ThreadJob | AllShardsRequest):
             self._generator.close()
             raise TypeError(
                 f"`yield` what `run_in_thread` or `call_all_shards` returns, not {job!r}"

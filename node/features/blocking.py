@@ -38,10 +38,10 @@ DbKey = tuple[int, bytes]
 
 _MILLISECONDS_PER_SECOND: Final = 1000
 #: A timeout in seconds with at most this many digits can't overflow, even in milliseconds.
-_NO_OVERFLOW_MAX_DIGITS: Final = 9
-_MANTISSA_BITS: Final = 64
+_SAFE_TIMEOUT_DIGITS_MAX: Final = 9
+_LONG_DOUBLE_MANTISSA_BITS: Final = 64
 #: With a larger binary exponent, any number is out of range or practically zero.
-_EXPONENT_BOUND: Final = 256
+_TIMEOUT_BINARY_EXPONENT_MAX: Final = 256
 #: Checks that are repeated, because their result may have changed during the wait.
 _CHECKS_REPEATED_AFTER_WAIT: Final = (
     CheckStep.RIGHTS,
@@ -58,16 +58,16 @@ def parse_seconds_timeout_as_ms(text: bytes, now_ms: int) -> int:
     computes in the `long double` of x86, where 0.001 times 1000 is exactly 1; so does this
     function.
     """
-    if text.isdigit() and len(text) <= _NO_OVERFLOW_MAX_DIGITS:
+    if text.isdigit() and len(text) <= _SAFE_TIMEOUT_DIGITS_MAX:
         return int(text) * _MILLISECONDS_PER_SECOND
     seconds = parse_long_double(text)
     if seconds is None:
         raise TIMEOUT_NOT_A_FLOAT
     mantissa, exponent = seconds.mantissa, seconds.exponent
-    if seconds.is_infinite or (mantissa and exponent > _EXPONENT_BOUND):
+    if seconds.is_infinite or (mantissa and exponent > _TIMEOUT_BINARY_EXPONENT_MAX):
         raise TIMEOUT_NEGATIVE if mantissa < 0 else TIMEOUT_OUT_OF_RANGE
     product = abs(mantissa) * _MILLISECONDS_PER_SECOND
-    excess = product.bit_length() - _MANTISSA_BITS
+    excess = product.bit_length() - _LONG_DOUBLE_MANTISSA_BITS
     if excess > 0:
         rounded, rest = divmod(product, 1 << excess)
         half = 1 << (excess - 1)
@@ -98,7 +98,14 @@ def parse_milliseconds_timeout(text: bytes, now_ms: int) -> int:
 class Waiter:
     """A session that is waiting for some keys."""
 
-    __slots__ = ("is_write", "places", "retries_every_tick", "retry", "session", "wakes_on_delete")
+    __slots__ = (
+        "db_keys",
+        "is_write",
+        "retries_every_tick",
+        "retry_command",
+        "session",
+        "wakes_on_delete",
+    )
 
     def __init__(
         self,
@@ -110,8 +117,8 @@ class Waiter:
         retries_every_tick: bool,
     ) -> None:
         self.session = session
-        self.places = db_keys
-        self.retry = attempt
+        self.db_keys = db_keys
+        self.retry_command = attempt
         #: Whether the command modifies data, and therefore must not run on a replica or a paused
         #: node.
         self.is_write = is_write
@@ -125,7 +132,7 @@ class Waiter:
 class BlockedClients:
     """All waiting sessions of one node, by key."""
 
-    interest: Final = ConsumerInterest(marked_slots=True)
+    interest: Final = ConsumerInterest(wants_only_watched_keys=True)
 
     def __init__(
         self, context: NodeContext, clients: Clients, gate: Gate, holds: RequestHolds
@@ -150,7 +157,7 @@ class BlockedClients:
         """Return all waiters without duplicates, in FIFO order for each key."""
         return list(dict.fromkeys(w for waiters in self._waiters.values() for w in waiters))
 
-    def count_keys(self, *, only_wakes_on_delete: bool = False) -> int:
+    def count_blocking_keys(self, *, only_wakes_on_delete: bool = False) -> int:
         """Return the number of keys with waiters.
 
         If `only_wakes_on_delete` is true, only count waiters that are notified of deletions.
@@ -159,7 +166,7 @@ class BlockedClients:
             return len(self._waiters)
         return sum(any(w.wakes_on_delete for w in waiters) for waiters in self._waiters.values())
 
-    def wait(
+    def block_on_keys(
         self,
         session: Session,
         keys: Sequence[bytes],
@@ -188,7 +195,7 @@ class BlockedClients:
         self._retry_every_tick_count += retries_every_tick
         for db_key in db_keys:
             self._waiters.setdefault(db_key, {})[waiter] = None
-            self._context.keyspace.effects.mark(key_slot(db_key[1]), 1)
+            self._context.keyspace.effects.adjust_slot_watch_count(key_slot(db_key[1]), 1)
         deadline_ms = self._context.clock.now_ms + timeout_ms if timeout_ms else None
         return self._clients.park(
             session,
@@ -198,13 +205,13 @@ class BlockedClients:
     def _remove(self, waiter: Waiter) -> None:
         self._wake_on_delete_count -= waiter.wakes_on_delete
         self._retry_every_tick_count -= waiter.retries_every_tick
-        for db_key in waiter.places:
+        for db_key in waiter.db_keys:
             waiters = self._waiters.get(db_key)
             if waiters is None:
                 continue
             if waiter in waiters:
                 del waiters[waiter]
-                self._context.keyspace.effects.mark(key_slot(db_key[1]), -1)
+                self._context.keyspace.effects.adjust_slot_watch_count(key_slot(db_key[1]), -1)
             if not waiters:
                 del self._waiters[db_key]
         if not self._waiters:
@@ -216,12 +223,12 @@ class BlockedClients:
 
     def on_effects(self, batch: EffectBatch) -> None:
         """Mark changed keys with waiters as ready."""
-        for db_key in batch.touched:
+        for db_key in batch.touched_keys:
             if db_key in self._waiters:
                 self._ready_keys[db_key] = None
-        if batch.flushed:
+        if batch.flushed_databases:
             for db_key in self._waiters:
-                if -1 in batch.flushed or db_key[0] in batch.flushed:
+                if -1 in batch.flushed_databases or db_key[0] in batch.flushed_databases:
                     self._ready_keys[db_key] = None
 
     def on_tick(self) -> None:
@@ -238,20 +245,20 @@ class BlockedClients:
             return  # The keys may be migrating to another node; retry on the next tick.
         self._is_serving = True
         # Update the clock, because keys may have expired during a slow command.
-        self._context.clock.catch_up()
+        self._context.clock.refresh_time()
         try:
             while self._ready_keys:
                 db_key, _ = self._ready_keys.popitem(last=False)
-                self._serve(db_key)
+                self._serve_key_waiters(db_key)
         finally:
             self._is_serving = False
 
-    def _serve(self, db_key: DbKey) -> None:
+    def _serve_key_waiters(self, db_key: DbKey) -> None:
         index, key = db_key
         database = self._context.keyspace.database(index)
         for waiter in list(self._waiters.get(db_key, ())):
             session = waiter.session
-            if session.wait is None or session.wait.reason != "blocked" or session.close_now:
+            if session.wait is None or session.wait.reason != "blocked" or session.is_closing_now:
                 # The waiter is no longer waiting, or its client is being closed and would lose the
                 # data.
                 continue
@@ -277,33 +284,33 @@ class BlockedClients:
         previous_session = gate.swap_running_session(session)
         effects = self._context.keyspace.effects
         dirty_before = effects.dirty
-        started = self._context.timer()
+        started = self._context.timer_ns()
         try:
-            self._check_again(session, wait)
-            return waiter.retry(key)
+            self._repeat_gate_checks(session, wait)
+            return waiter.retry_command(key)
         except CommandError as failure:
             return failure
         finally:
-            wait.nanoseconds += self._context.timer() - started
+            wait.command_time_ns += self._context.timer_ns() - started
             effects.finish_command(index, (), dirty_before)
             effects.deliver()
-            session.written_offset = effects.stream_offset
-            if gate.after_each_command is not None and wait.call is not None:
-                gate.after_each_command(session, *wait.call)
+            session.last_write_offset = effects.replication_offset
+            if gate.after_each_command is not None and wait.waiting_request is not None:
+                gate.after_each_command(session, *wait.waiting_request)
             gate.swap_running_session(previous_session)
 
-    def _check_again(self, session: Session, wait: Wait) -> None:
+    def _repeat_gate_checks(self, session: Session, wait: Wait) -> None:
         """Repeat the checks in `_CHECKS_REPEATED_AFTER_WAIT`, and raise CommandError if one
         fails.
         """
-        if wait.call is None:
+        if wait.waiting_request is None:
             return
-        gate, (command, args) = self._gate, wait.call
+        gate, (command, args) = self._gate, wait.waiting_request
         try:
             gate.rerun_checks(_CHECKS_REPEATED_AFTER_WAIT, session, command, args)
         except CommandError:
             command.statistics.rejected += 1
-            wait.call = None
+            wait.waiting_request = None
             raise
 
     # --- forced unblocking ------------------------------------------------------------------------

@@ -26,11 +26,11 @@ _EVICTABLE_KINDS: Final = (ClientKind.NORMAL, ClientKind.PUBSUB)
 class NoEvict(ClientFeature):
     """CLIENT NO-EVICT: the client is never disconnected for its size."""
 
-    flags = "e"
-    prevents_eviction = True
+    client_list_flags = "e"
+    prevents_client_eviction = True
 
 
-def queued_bytes(session: Session) -> int:
+def queued_transaction_bytes(session: Session) -> int:
     """Return the size of a client's queued transaction."""
     return sum(sum(map(len, args)) for _, args in session.queue or ())
 
@@ -42,7 +42,7 @@ def client_bytes(session: Session) -> int:
     if session.outbox:
         size += sum(map(len, session.outbox))
     if session.queue:
-        size += queued_bytes(session)
+        size += queued_transaction_bytes(session)
     if session.features:
         size += _STORED_NAME_BYTES * sum(
             each.stored_name_count for each in session.features.values()
@@ -66,9 +66,9 @@ def next_check_ms(context: NodeContext, clients: Clients) -> int:
 
 
 def _is_evictable(session: Session) -> bool:
-    if session.kind not in _EVICTABLE_KINDS or session.close_now or session.awaits_login:
+    if session.kind not in _EVICTABLE_KINDS or session.is_closing_now or session.awaits_login:
         return False
-    return not any(each.prevents_eviction for each in session.features.values())
+    return not any(each.prevents_client_eviction for each in session.features.values())
 
 
 class ClientEviction:
@@ -79,20 +79,23 @@ class ClientEviction:
         self._clients = clients
         self.evicted_count = 0
         #: How much the clients can grow before they have to be measured again.
-        self._free_bytes: float = inf
+        self._bytes_until_next_check: float = inf
         self._next_check_ms = 0
         for name in ("maxmemory", "maxmemory-clients"):
             context.config.on_change(name, self.enforce_limit)
         self.enforce_limit()
 
-    def note(self, added_bytes: int, sender: Session | None = None) -> None:
+    def record_buffer_growth(self, added_bytes: int, sender: Session | None = None) -> None:
         """Record new output for a client, or unprocessed input from `sender`.
 
         If this exceeds the limit, clients are disconnected immediately rather than on the next
         tick.
         """
-        self._free_bytes -= added_bytes
-        if self._free_bytes < 0 and self._context.clock.monotonic_ms >= self._next_check_ms:
+        self._bytes_until_next_check -= added_bytes
+        if (
+            self._bytes_until_next_check < 0
+            and self._context.clock.monotonic_ms >= self._next_check_ms
+        ):
             self.enforce_limit(sender, added_bytes)
 
     def on_tick(self) -> None:
@@ -102,11 +105,11 @@ class ClientEviction:
 
     def enforce_limit(self, sender: Session | None = None, sent_bytes: int = 0) -> None:
         """Disconnect the largest clients until the others are within the limit."""
-        limit_bytes = self._context.config.maxmemory_clients.to_bytes_of_total(
+        limit_bytes = self._context.config.maxmemory_clients.resolve_to_bytes(
             self._context.config.maxmemory
         )
         if not limit_bytes:
-            self._free_bytes = inf
+            self._bytes_until_next_check = inf
             return
         sizes = [
             (client_bytes(session) + (sent_bytes if session is sender else 0), session)
@@ -123,5 +126,5 @@ class ClientEviction:
                 total_bytes -= size
                 if total_bytes <= limit_bytes:
                     break
-        self._free_bytes = limit_bytes - total_bytes
+        self._bytes_until_next_check = limit_bytes - total_bytes
         self._next_check_ms = next_check_ms(self._context, self._clients)

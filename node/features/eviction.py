@@ -20,7 +20,7 @@ from typing import Final
 
 from attrs import evolve
 
-from ..core import NO_EVICTION, has_memory
+from ..core import NO_EVICTION, can_allocate_pages
 from ..data.database import Database
 from ..data.eviction_policies import EvictionPolicy
 from ..dispatch.checks import CheckStep
@@ -32,7 +32,7 @@ from ..dispatch.session import Session
 from ..dispatch.transaction import effective_flags
 from ..errors import OUT_OF_MEMORY, SYSTEM_OUT_OF_MEMORY
 from .client_eviction import next_check_ms, total_client_bytes
-from .memory_limit import MARGIN_MAX_BYTES, LimitState, MemoryLimit, MemoryOverhead
+from .memory_limit import EVICTION_HEADROOM_MAX_BYTES, LimitState, MemoryLimit, MemoryOverhead
 from .writer_queue import WriterQueue
 
 #: Keys evicted between two reads of the clock.
@@ -40,7 +40,7 @@ _EVICTION_BATCH_SIZE: Final = 32
 _WARNING_INTERVAL_MS: Final = 60_000
 #: For the adaptive policy: the minimum sample size, the memory for ghost entries per key, and their
 #: maximum fraction of the limit.
-_ADAPTIVE_SAMPLES: Final = 8
+_ADAPTIVE_POLICY_MIN_SAMPLES: Final = 8
 _GHOST_BYTES_PER_KEY: Final = 16
 _GHOSTS_MAX_FRACTION: Final = 0.03
 
@@ -54,14 +54,17 @@ class Eviction:
         self._context = context
         self._clients = clients
         self._gate = gate
-        self._limit = limit
+        self._memory_limit = limit
         self.policy = EvictionPolicy.NOEVICTION
         self._next_check_ms = self._next_warning_ms = 0
         gate.on_out_of_memory = self._before_command
         self._chore = context.chores.add(
-            "eviction", self._step, self._backlog, high_backlog=4 * MARGIN_MAX_BYTES
+            "eviction",
+            self._run_chore_step,
+            self._bytes_left_to_evict,
+            high_backlog=4 * EVICTION_HEADROOM_MAX_BYTES,
         )
-        self._writers = WriterQueue(
+        self._writer_queue = WriterQueue(
             clients, context.chores, limit, lambda: self._are_writes_outpacing_eviction
         )
         self._compression = context.compression
@@ -69,28 +72,28 @@ class Eviction:
 
     def set_limit(self, limit_bytes: int) -> None:
         """Apply a new value of `maxmemory`; 0 means no limit."""
-        self.set_overrun(False)
-        self._limit.set_maxmemory(limit_bytes)
+        self.set_rejecting_writes(False)
+        self._memory_limit.set_maxmemory(limit_bytes)
         self._context.keyspace.set_memory_measuring(bool(limit_bytes))
         self._gate.set_check(CheckStep.MEMORY, self._before_command if limit_bytes else None)
-        self._gate.postpone_for_eviction = self._postpone if limit_bytes else None
-        self._context.keyspace.measure_metadata()
+        self._gate.postpone_for_eviction = self._maybe_postpone_writer if limit_bytes else None
+        self._context.keyspace.measure_extension_metadata()
         self._measure_overhead()
 
-    def set_overrun(self, is_overrun: bool) -> None:
+    def set_rejecting_writes(self, is_overrun: bool) -> None:
         """Start or stop rejecting writes regardless of the size of the data."""
-        if is_overrun != self._limit.is_overrun:
-            self._limit.set_overrun(is_overrun)
+        if is_overrun != self._memory_limit.is_far_above_maxmemory:
+            self._memory_limit.set_overrun(is_overrun)
             # On its own, the core only calls `_before_command` while the data exceeds its limit.
-            self._gate.set_required("memory", is_overrun)
+            self._gate.set_required_for_all("memory", is_overrun)
 
     def _measure_overhead(self) -> None:
-        limit, defrag = self._limit, self._context.defrag
+        limit, defrag = self._memory_limit, self._context.defrag
         overhead = MemoryOverhead(
             clients_bytes=total_client_bytes(self._clients),
-            tracking_bytes=self._clients.tracking_bytes,
-            ghost_bytes=self._tune_adaptive_policy(),
-            wasted_bytes=defrag.apply_limit(
+            tracking_bytes=self._clients.tracking_table_bytes,
+            ghost_entry_bytes=self._tune_adaptive_policy(),
+            fragmentation_bytes=defrag.apply_maxmemory(
                 limit.maxmemory_bytes, counts_pages=limit.applies_to_resident_memory
             ),
             compression_bytes=self._compression.used_bytes,
@@ -99,11 +102,11 @@ class Eviction:
         self._next_check_ms = next_check_ms(self._context, self._clients)
 
     def _set_overhead(self, overhead: MemoryOverhead) -> None:
-        self._limit.set_overhead(overhead)
-        self._compression.set_overhead(overhead.total_bytes + self._limit.unaccounted_bytes)
+        self._memory_limit.set_overhead(overhead)
+        self._compression.set_overhead(overhead.total_bytes + self._memory_limit.unaccounted_bytes)
 
     def _on_compression_progress(self) -> None:
-        limit, size_bytes = self._limit, self._compression.used_bytes
+        limit, size_bytes = self._memory_limit, self._compression.used_bytes
         if size_bytes != limit.overhead.compression_bytes:
             self._set_overhead(evolve(limit.overhead, compression_bytes=size_bytes))
         if limit.overdraft_bytes:
@@ -112,18 +115,18 @@ class Eviction:
             else:
                 # The eviction chore takes over the excess, or ends the overdraft.
                 self._chore.wake()
-        self._writers.wake()
+        self._writer_queue.schedule_next_writer()
 
     def _tune_adaptive_policy(self) -> int:
         """Tune the adaptive policy to the cache size; return its ghost entries' memory usage."""
         keyspace = self._context.keyspace
-        adaptive, budget = keyspace.adaptive, keyspace.budget
+        adaptive, budget = keyspace.adaptive_policy, keyspace.budget
         if adaptive is None:
             return 0
-        count, limit_bytes = keyspace.key_count(), self._limit.maxmemory_bytes
+        count, limit_bytes = keyspace.key_count(), self._memory_limit.maxmemory_bytes
         adaptive.ticks_per_byte = 512 / (limit_bytes or max(budget.used_bytes, 1 << 20))
         if count:
-            adaptive.size_cap = 16 * budget.used_bytes / count
+            adaptive.key_size_cap_bytes = 16 * budget.used_bytes / count
         # Ghost entries are only needed once the cache is full. A replica allocates them when it
         # starts evicting.
         if adaptive.has_evicted:
@@ -136,34 +139,39 @@ class Eviction:
         """Apply a new `maxmemory-policy`, and start tracking the access metric that it needs."""
         config = self._context.config
         self.policy = policy
-        self._limit.end_overdraft()
+        self._memory_limit.end_overdraft()
         budget = self._context.keyspace.budget
-        budget.order = NO_EVICTION if policy is EvictionPolicy.NOEVICTION else policy.order
-        budget.only_volatile, budget.samples = policy.only_volatile, config.maxmemory_samples
+        budget.eviction_order = (
+            NO_EVICTION if policy is EvictionPolicy.NOEVICTION else policy.eviction_order
+        )
+        budget.only_volatile, budget.eviction_samples = (
+            policy.only_volatile,
+            config.maxmemory_samples,
+        )
         if policy.is_adaptive:
-            budget.samples = max(budget.samples, _ADAPTIVE_SAMPLES)
+            budget.eviction_samples = max(budget.eviction_samples, _ADAPTIVE_POLICY_MIN_SAMPLES)
         self._context.keyspace.set_access_metric(
             policy.access_metric, config.lfu_log_factor, config.lfu_decay_time, policy.is_adaptive
         )
         self._measure_overhead()
 
-    def _postpone(self, session: Session, command: Command, args: list[bytes]) -> bool:
+    def _maybe_postpone_writer(self, session: Session, command: Command, args: list[bytes]) -> bool:
         return (
             self._needs_eviction
             # Chores don't run during a busy script, and the client must get the BUSY error.
             and self._gate.checks[CheckStep.BUSY] is None
             and _may_grow_dataset(session, command)
-            and self._writers.postpone(session, args)
+            and self._writer_queue.postpone(session, args)
         )
 
     def _before_command(self, session: Session, command: Command, args: list[bytes]) -> None:
         if (
-            self._writers.is_eviction_slow
+            self._writer_queue.is_eviction_slow
             and self._gate.postpone_for_eviction
             and _is_fast_read(session, command)
         ):
             return
-        is_behind = self._limit.is_exceeded and self._compression.is_behind
+        is_behind = self._memory_limit.is_exceeded and self._compression.is_behind
         if is_behind and not _may_grow_dataset(session, command):
             if command.is_write:
                 # Commands such as RENAME never wait, but they may expand a value.
@@ -171,18 +179,18 @@ class Eviction:
             return
         if self.evict_to_limit():
             return
-        if self._limit.unaccounted_bytes and not self._limit.is_overrun:
+        if self._memory_limit.unaccounted_bytes and not self._memory_limit.is_far_above_maxmemory:
             # Unaccounted memory causes evictions, but only an overrun causes rejected writes.
-            self._limit.set_unaccounted(0)
+            self._memory_limit.set_unaccounted(0)
             if self.evict_to_limit():
                 return
         if _allocates_memory(session, command):
-            raise OUT_OF_MEMORY if has_memory() else SYSTEM_OUT_OF_MEMORY
+            raise OUT_OF_MEMORY if can_allocate_pages() else SYSTEM_OUT_OF_MEMORY
 
     def _is_process_out_of_memory(self) -> bool:
         """Return whether the process is out of memory in a way that eviction can't fix."""
-        if has_memory():
-            return self._limit.is_overrun and not self._is_suspended
+        if can_allocate_pages():
+            return self._memory_limit.is_far_above_maxmemory and not self._is_suspended
         if self._context.clock.monotonic_ms >= self._next_warning_ms:
             self._next_warning_ms = self._context.clock.monotonic_ms + _WARNING_INTERVAL_MS
             self._context.log.warning(
@@ -193,7 +201,7 @@ class Eviction:
         return True
 
     @property
-    def is_exceeded(self) -> bool:
+    def is_out_of_memory(self) -> bool:
         """Whether scripts must be rejected because eviction can't make room."""
         if self._needs_eviction and not (
             self._are_writes_outpacing_eviction or self._compression.is_behind
@@ -204,24 +212,24 @@ class Eviction:
     @property
     def _are_writes_outpacing_eviction(self) -> bool:
         """Whether the data has grown while the chore was evicting."""
-        return self._limit.state is LimitState.WRITERS_WAIT and self._needs_eviction
+        return self._memory_limit.state is LimitState.WRITERS_WAIT and self._needs_eviction
 
     @property
     def _is_suspended(self) -> bool:
         context = self._context
         is_ignored = context.keyspace.is_replica and context.config.replica_ignore_maxmemory
-        return is_ignored or context.clock.is_paused or context.clock.is_loading
+        return is_ignored or context.clock.are_clients_paused or context.clock.is_loading
 
     @property
     def _needs_eviction(self) -> bool:
-        if not self._limit.is_exceeded:
+        if not self._memory_limit.is_exceeded:
             return False
-        if self._context.keyspace.field_index_bytes:
-            self._context.keyspace.measure_field_index()
+        if self._context.keyspace.field_ttl_index_bytes:
+            self._context.keyspace.measure_field_ttl_index()
         if self._context.clock.monotonic_ms > self._next_check_ms:
             # The clients that used the memory may have disconnected.
             self._measure_overhead()
-        return self._limit.is_exceeded and not self._is_suspended
+        return self._memory_limit.is_exceeded and not self._is_suspended
 
     def evict_to_limit(self) -> bool:
         """Evict keys down to the limit; return False if the policy allows no more evictions.
@@ -230,74 +238,79 @@ class Eviction:
         """
         if not self._needs_eviction:
             return not self._is_process_out_of_memory()
-        timer = self._context.timer
+        timer = self._context.timer_ns
         started_ns = timer()
         self._context.defrag.catch_up()
-        deadline_ns = timer() + _time_limit_ns(self._context.config.maxmemory_eviction_tenacity)
-        if self._writers.is_full and self._limit.overdraft_bytes:
+        deadline_ns = timer() + _time_limit_ns_for_tenacity(
+            self._context.config.maxmemory_eviction_tenacity
+        )
+        if self._writer_queue.is_full and self._memory_limit.overdraft_bytes:
             # Writers can't wait any more, so each has to free what the previous one has added.
-            self._compression.catch_up_fully(lambda: not self._limit.is_exceeded)
-            can_free = not self._limit.is_exceeded or self._free(lambda: False)
+            self._compression.catch_up_fully(lambda: not self._memory_limit.is_exceeded)
+            can_free = not self._memory_limit.is_exceeded or self._compress_or_evict(lambda: False)
         else:
-            can_free = self._free(lambda: timer() > deadline_ns)
-        self._writers.note(timer() - started_ns)
+            can_free = self._compress_or_evict(lambda: timer() > deadline_ns)
+        self._writer_queue.record_eviction_time(timer() - started_ns)
         if not can_free:
-            self._limit.end_overdraft()
+            self._memory_limit.end_overdraft()
             # The evictions may have shrunk the tracking table since it was last measured.
-            overhead, tracking_bytes = self._limit.overhead, self._clients.tracking_bytes
+            overhead, tracking_bytes = (
+                self._memory_limit.overhead,
+                self._clients.tracking_table_bytes,
+            )
             if tracking_bytes < overhead.tracking_bytes:
                 self._set_overhead(evolve(overhead, tracking_bytes=tracking_bytes))
-            return not (self._limit.is_exceeded or self._is_process_out_of_memory())
-        if self._limit.is_exceeded:
-            self._limit.allow_overdraft()
+            return not (self._memory_limit.is_exceeded or self._is_process_out_of_memory())
+        if self._memory_limit.is_exceeded:
+            self._memory_limit.allow_overdraft()
             self._chore.wake()
         return not self._is_process_out_of_memory()
 
-    def _backlog(self) -> int:
+    def _bytes_left_to_evict(self) -> int:
         """Return the number of bytes left to evict."""
         budget = self._context.keyspace.budget
-        if not budget.is_limited or budget.order == NO_EVICTION or self._is_suspended:
+        if not budget.is_limited or budget.eviction_order == NO_EVICTION or self._is_suspended:
             return 0
-        excess_bytes = budget.used_bytes - self._limit.eviction_target_bytes
+        excess_bytes = budget.used_bytes - self._memory_limit.eviction_target_bytes
         return 0 if excess_bytes <= 0 or self._compression.is_behind else excess_bytes
 
-    def _step(self, is_time_up: Callable[[], bool]) -> bool:
+    def _run_chore_step(self, is_time_up: Callable[[], bool]) -> bool:
         self._context.defrag.catch_up()
-        has_victim = bool(self._backlog()) and self._evict(
-            self._limit.eviction_target_bytes, is_time_up
+        has_victim = bool(self._bytes_left_to_evict()) and self._evict(
+            self._memory_limit.eviction_target_bytes, is_time_up
         )
         if has_victim:
-            self._limit.allow_overdraft()
-        elif self._limit.overdraft_bytes and self._compression.is_behind:
+            self._memory_limit.allow_overdraft()
+        elif self._memory_limit.overdraft_bytes and self._compression.is_behind:
             # Hand over to compression, which extends the overdraft and wakes this chore when done.
             self._compression.catch_up(lambda: True)
         else:
-            self._limit.end_overdraft()
-        self._writers.wake()
-        return has_victim and bool(self._backlog())
+            self._memory_limit.end_overdraft()
+        self._writer_queue.schedule_next_writer()
+        return has_victim and bool(self._bytes_left_to_evict())
 
-    def _free(self, is_time_up: Callable[[], bool]) -> bool:
+    def _compress_or_evict(self, is_time_up: Callable[[], bool]) -> bool:
         """Compress values or evict keys for a command; return False if neither is possible."""
-        compression, limit = self._compression, self._limit
+        compression, limit = self._compression, self._memory_limit
         if compression.is_behind:
             compression.catch_up(lambda: not limit.is_exceeded or is_time_up())
             if not limit.is_exceeded or compression.is_behind:
                 return True
         target_bytes = self._context.keyspace.budget.limit_bytes
-        return self._evict(target_bytes, is_time_up) or compression.start_last_resort()
+        return self._evict(target_bytes, is_time_up) or compression.try_compress_before_oom()
 
     def _evict(self, target_bytes: int, is_time_up: Callable[[], bool]) -> bool:
         """Evict keys until the target is met or time is up; return False if none are left."""
         context, keyspace = self._context, self._context.keyspace
-        if keyspace.budget.order == NO_EVICTION:
+        if keyspace.budget.eviction_order == NO_EVICTION:
             return False
-        started_ns = context.timer()
+        started_ns = context.timer_ns()
         databases = [each for each in keyspace.existing_databases() if each.used_bytes]
         while has_victim := self._evict_batch(databases, target_bytes):
             if keyspace.budget.used_bytes <= target_bytes or is_time_up():
                 break
-        context.request_stats.latency.note(
-            "eviction-cycle", (context.timer() - started_ns) // 1_000_000
+        context.request_stats.latency.record_duration(
+            "eviction-cycle", (context.timer_ns() - started_ns) // 1_000_000
         )
         return has_victim
 
@@ -309,22 +322,26 @@ class Eviction:
             database = databases[0]
             # Evict one key at a time if there are indexes: they shrink too, which may be enough.
             keys, values = database.evict(
-                target_bytes, 1 if keyspace.metadata_bytes else _EVICTION_BATCH_SIZE
+                target_bytes, 1 if keyspace.extension_metadata_bytes else _EVICTION_BATCH_SIZE
             )
         else:
             candidates = [
                 (*found, each)
                 for each in databases
-                if (found := each.victim(budget.order, budget.only_volatile, budget.samples))
+                if (
+                    found := each.pick_eviction_victim(
+                        budget.eviction_order, budget.only_volatile, budget.eviction_samples
+                    )
+                )
             ]
             if not candidates:
                 return False
             _, key, database = max(candidates, key=lambda candidate: candidate[0])
             keys, values = [key], database.remove_many([key], True)
         budget.evicted_count += len(keys)
-        if keyspace.field_index_bytes:
-            keyspace.measure_field_index()
-        self._context.garbage.free_many(values)
+        if keyspace.field_ttl_index_bytes:
+            keyspace.measure_field_ttl_index()
+        self._context.lazy_free.free_many(values)
         keyspace.effects.report_removals(database.index, keys, "e", b"evicted")
         return bool(keys)
 
@@ -332,13 +349,13 @@ class Eviction:
         """Measure memory that can grow without writes. The chore evicts any excess."""
         self._compression.on_tick()
         self._on_compression_progress()
-        if not self._limit.maxmemory_bytes:
+        if not self._memory_limit.maxmemory_bytes:
             self._tune_adaptive_policy()
             return
         if self._context.clock.monotonic_ms >= self._next_check_ms:
             self._measure_overhead()
         # An index grows without writes while it is indexing existing keys.
-        self._context.keyspace.measure_metadata()
+        self._context.keyspace.measure_extension_metadata()
 
 
 def _allocates_memory(session: Session, command: Command) -> bool:
@@ -350,7 +367,7 @@ def _allocates_memory(session: Session, command: Command) -> bool:
 
 
 def _may_grow_dataset(session: Session, command: Command) -> bool:
-    is_script = Trait.RUNS_COMMANDS in command.traits and Flag.MAY_REPLICATE in command.flags
+    is_script = Trait.RUNS_NESTED_COMMANDS in command.traits and Flag.MAY_REPLICATE in command.flags
     return is_script or _allocates_memory(session, command)
 
 
@@ -358,7 +375,7 @@ def _is_fast_read(session: Session, command: Command) -> bool:
     return session.queue is None and Flag.FAST in command.flags and not command.is_write
 
 
-def _time_limit_ns(tenacity: int) -> int:
+def _time_limit_ns_for_tenacity(tenacity: int) -> int:
     """Return how long eviction may delay a request, using the same formula as Redis."""
     if tenacity <= 10:
         return 50_000 * tenacity

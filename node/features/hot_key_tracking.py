@@ -28,7 +28,7 @@ class HotKeysOptions:
     """The arguments of HOTKEYS START."""
 
     metrics: frozenset[bytes]
-    count: int
+    top_key_count: int
     duration_s: int | None
     sample_ratio: int
     #: None means all slots.
@@ -55,11 +55,11 @@ class HotKeysMeasurement:
     started_ms: int
     cpu_at_start: CpuTimes
     #: The wall-clock and CPU times when the measurement stopped, or None while it is active.
-    end: tuple[int, CpuTimes] | None = None
+    end_times: tuple[int, CpuTimes] | None = None
     #: Totals for all requests, for requests to the selected slots, and for the sampled ones.
-    total: RequestCost = field(factory=RequestCost)
-    selected: RequestCost = field(factory=RequestCost)
-    sampled: RequestCost = field(factory=RequestCost)
+    total_cost: RequestCost = field(factory=RequestCost)
+    selected_slots_cost: RequestCost = field(factory=RequestCost)
+    sampled_cost: RequestCost = field(factory=RequestCost)
     nanoseconds_by_key: Counter[bytes] = field(factory=Counter)
     bytes_by_key: Counter[bytes] = field(factory=Counter)
 
@@ -73,27 +73,27 @@ class HotKeyTracking:
 
     @property
     def is_active(self) -> bool:
-        return self.measurement is not None and self.measurement.end is None
+        return self.measurement is not None and self.measurement.end_times is None
 
-    def now(self) -> tuple[int, CpuTimes]:
+    def wall_and_cpu_times(self) -> tuple[int, CpuTimes]:
         """Return the Unix time in milliseconds, and the CPU times."""
         return self._context.clock.now_ms, self._process.cpu_times()
 
     def start(self, options: HotKeysOptions) -> None:
         """Start a new measurement."""
-        self.measurement = HotKeysMeasurement(options, *self.now())
+        self.measurement = HotKeysMeasurement(options, *self.wall_and_cpu_times())
         self._gate.set_cost_recorder(self._record_request)
 
     def stop(self) -> None:
         """Stop the active measurement."""
         assert self.measurement is not None
-        self.measurement.end = self.now()
+        self.measurement.end_times = self.wall_and_cpu_times()
         self._gate.set_cost_recorder(None)
 
     def on_tick(self) -> None:
         """Stop the measurement if its DURATION has elapsed."""
         active = self.measurement
-        if active is None or active.end is not None or active.options.duration_s is None:
+        if active is None or active.end_times is not None or active.options.duration_s is None:
             return
         if self._context.clock.now_ms >= active.started_ms + active.options.duration_s * 1000:
             self.stop()
@@ -106,13 +106,13 @@ class HotKeyTracking:
         if not keys or active is None:
             return
         options, net_bytes = active.options, encoded_request_size(args) + len(reply)
-        active.total.add(nanoseconds, net_bytes)
+        active.total_cost.add(nanoseconds, net_bytes)
         if options.slots is not None and key_slot(keys[0]) not in options.slots:
             return
-        active.selected.add(nanoseconds, net_bytes)
+        active.selected_slots_cost.add(nanoseconds, net_bytes)
         if self._context.rng.randrange(options.sample_ratio):
             return
-        active.sampled.add(nanoseconds, net_bytes)
+        active.sampled_cost.add(nanoseconds, net_bytes)
         for key in keys:
             _add_to_ranking(
                 active.nanoseconds_by_key, key[:_KEY_MAX_BYTES], nanoseconds // len(keys)

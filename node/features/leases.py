@@ -13,8 +13,8 @@ When a lease ends, its key is reported as touched, which wakes clients that are 
 or tracking it. Expiration and eviction don't end a lease, because they don't make the loaded value
 stale.
 
-If a load yields no value, its outcome replaces the lease (see `settle`), and is invalidated under
-the same conditions. Sources (`node/sources/`) report the outcome to clients.
+If a load yields no value, its outcome replaces the lease (see `cache_no_value_reason`), and is
+invalidated under the same conditions. Sources (`node/sources/`) report the outcome to clients.
 """
 
 from collections.abc import Callable, Collection
@@ -35,13 +35,13 @@ _REMOVAL_EVENT_KINDS: Final = frozenset({"x", "e"})
 _LEASES_MAX: Final = 100_000
 _TOKEN_BYTES_MAX: Final = 64
 #: The approximate memory usage of a lease, excluding its key, for `maxmemory`.
-_LEASE_BYTES: Final = 400
+_LEASE_OVERHEAD_BYTES: Final = 400
 #: The number of keys that can be reported as touched in one batch without noticeably delaying other
 #: clients.
-_MAX_ENDED_PER_BATCH: Final = 5_000
+_MAX_LEASES_ENDED_PER_BATCH: Final = 5_000
 #: A key is hot at 500 or more reads per second.
-_HOT_WINDOW_MS: Final = 100
-_HOT_READS_PER_WINDOW: Final = 50
+_HOT_KEY_WINDOW_MS: Final = 100
+_HOT_KEY_MIN_READS_PER_WINDOW: Final = 50
 #: A database index and a key.
 DbKey = tuple[int, bytes]
 
@@ -57,17 +57,17 @@ class Lease:
     expire_at_ms: int
     #: None while loading. After a load without a value, the error message, or an empty string if
     #: the backing database has no value either.
-    outcome: bytes | None = None
+    no_value_reason: bytes | None = None
 
 
-def _ignore(db_key: DbKey) -> None:
-    """The default for `on_end`."""
+def _ignore_lease_end(db_key: DbKey) -> None:
+    """The default for `on_lease_end`."""
 
 
 class Leases(ClientFeature):
     """All leases of one node. Consumes effects while there are any."""
 
-    interest: Final = ConsumerInterest(marked_slots=True)
+    interest: Final = ConsumerInterest(wants_only_watched_keys=True)
 
     def __init__(self, context: NodeContext, gate: Gate) -> None:
         self._clock = context.clock
@@ -79,8 +79,8 @@ class Leases(ClientFeature):
         self._read_counts: dict[DbKey, int] = {}
         self._read_window_end_ms = 0
         #: Called when a key no longer needs to be waited for. This may happen during a command.
-        self.on_end: Callable[[DbKey], None] = _ignore
-        self._effects.on_missed_delete = self._on_missed_delete
+        self.on_lease_end: Callable[[DbKey], None] = _ignore_lease_end
+        self._effects.on_delete_of_missing_key = self._on_delete_of_missing_key
 
     def __len__(self) -> int:
         """Return the number of leases, including those that record a failed load."""
@@ -89,26 +89,26 @@ class Leases(ClientFeature):
     def find(self, db_key: DbKey) -> Lease | None:
         """Return the active lease on a key, or None."""
         lease = self._unexpired_lease(db_key)
-        return None if lease is None or lease.outcome is not None else lease
+        return None if lease is None or lease.no_value_reason is not None else lease
 
-    def outcome(self, db_key: DbKey) -> bytes | None:
+    def no_value_reason(self, db_key: DbKey) -> bytes | None:
         """Return the outcome of the last load that yielded no value, unless it has expired."""
         lease = self._unexpired_lease(db_key)
-        return None if lease is None else lease.outcome
+        return None if lease is None else lease.no_value_reason
 
     def _unexpired_lease(self, db_key: DbKey) -> Lease | None:
         lease = self._leases.get(db_key)
         return None if lease is None or lease.expire_at_ms <= self._clock.now_ms else lease
 
-    def is_hot(self, db_key: DbKey) -> bool:
+    def count_read_and_check_hot(self, db_key: DbKey) -> bool:
         """Count a read, and return whether the key is hot enough for client-side caching."""
-        if self._clock.steady_ms >= self._read_window_end_ms:
+        if self._clock.unfrozen_now_ms >= self._read_window_end_ms:
             self._read_counts.clear()
-            self._read_window_end_ms = self._clock.steady_ms + _HOT_WINDOW_MS
+            self._read_window_end_ms = self._clock.unfrozen_now_ms + _HOT_KEY_WINDOW_MS
         count = self._read_counts[db_key] = self._read_counts.get(db_key, 0) + 1
-        return count >= _HOT_READS_PER_WINDOW
+        return count >= _HOT_KEY_MIN_READS_PER_WINDOW
 
-    def take(self, session: Session | None, db_key: DbKey, token: bytes, ttl_ms: int) -> bool:
+    def acquire(self, session: Session | None, db_key: DbKey, token: bytes, ttl_ms: int) -> bool:
         """Acquire the lease; return False if another client holds it. This is idempotent.
 
         If `session` is None, the node itself takes the lease.
@@ -135,18 +135,18 @@ class Leases(ClientFeature):
     def _set_holder(self, session: Session | None, lease: Lease) -> None:
         lease.holder = session
         if session is not None:
-            session.start(self)
+            session.start_feature(self)
 
     def _drop(self, db_key: DbKey) -> None:
         del self._leases[db_key]
         self._update_accounting(db_key[1], -1)
-        self.on_end(db_key)
+        self.on_lease_end(db_key)
 
     def _update_accounting(self, key: bytes, change: int) -> None:
-        self._effects.mark(key_slot(key), change)
-        self._keyspace.count_lease_bytes(change * (len(key) + _LEASE_BYTES))
+        self._effects.adjust_slot_watch_count(key_slot(key), change)
+        self._keyspace.add_lease_bytes(change * (len(key) + _LEASE_OVERHEAD_BYTES))
 
-    def keep(self, db_key: DbKey, token: bytes, ttl_ms: int) -> bool:
+    def renew(self, db_key: DbKey, token: bytes, ttl_ms: int) -> bool:
         """Renew a lease; return False if it has already ended."""
         lease = self.find(db_key)
         if lease is None or lease.token != token:
@@ -154,7 +154,7 @@ class Leases(ClientFeature):
         lease.expire_at_ms = self._clock.now_ms + ttl_ms
         return True
 
-    def give_back(self, db_key: DbKey, token: bytes) -> bool:
+    def release(self, db_key: DbKey, token: bytes) -> bool:
         """Release a lease before filling the key; return False if the token doesn't hold it."""
         lease = self.find(db_key)
         if lease is None or lease.token != token:
@@ -162,63 +162,66 @@ class Leases(ClientFeature):
         self._drop(db_key)
         return True
 
-    def settle(self, db_key: DbKey, token: bytes, outcome: bytes, ttl_ms: int) -> bool:
+    def cache_no_value_reason(
+        self, db_key: DbKey, token: bytes, outcome: bytes, ttl_ms: int
+    ) -> bool:
         """Cache the reason why there is no value; return False if the lease has ended."""
         lease = self.find(db_key)
         if lease is None or lease.token != token:
             return False
-        lease.holder, lease.outcome = None, outcome
+        lease.holder, lease.no_value_reason = None, outcome
         lease.expire_at_ms = self._clock.now_ms + ttl_ms
-        self.on_end(db_key)
+        self.on_lease_end(db_key)
         return True
 
     # --- invalidation -----------------------------------------------------------------------------
 
     def on_effects(self, batch: EffectBatch) -> None:
         """End the leases on changed keys. Other clients are notified of the change itself."""
-        touched = [db_key for db_key in batch.touched if db_key in self._leases]
+        touched = [db_key for db_key in batch.touched_keys if db_key in self._leases]
         removed = _keys_only_expired_or_evicted(batch) if touched else ()
         for db_key in touched:
             if db_key not in removed:
                 self._drop(db_key)
-        for index in batch.flushed:
+        for index in batch.flushed_databases:
             for db_key in [each for each in self._leases if index in (-1, each[0])]:
                 self._drop(db_key)
 
-    def _on_missed_delete(self, index: int, key: bytes) -> None:
+    def _on_delete_of_missing_key(self, index: int, key: bytes) -> None:
         if (index, key) in self._leases:
             self._drop((index, key))
             self._effects.record_change(index, key, "g", b"")
 
     def on_stop(self, session: Session) -> None:
         """End the leases of a client that has disconnected or sent RESET."""
-        self._end_matching(lambda _, lease: lease.holder is session)
+        self._end_leases_where(lambda _, lease: lease.holder is session)
 
-    def on_slots_left(self, slots: Collection[int]) -> None:
+    def on_slots_lost(self, slots: Collection[int]) -> None:
         """End the leases in slots that other nodes can now write to."""
-        self._end_matching(lambda db_key, _: key_slot(db_key[1]) in slots)
+        self._end_leases_where(lambda db_key, _: key_slot(db_key[1]) in slots)
 
     def on_demoted(self) -> None:
         """End all leases, because the node is becoming a replica."""
-        self._end_matching(lambda _, __: True)
+        self._end_leases_where(lambda _, __: True)
 
     def on_tick(self) -> None:
         """End the leases that have expired."""
         now_ms = self._clock.now_ms
-        if self._clock.steady_ms >= self._read_window_end_ms:
+        if self._clock.unfrozen_now_ms >= self._read_window_end_ms:
             self._read_counts.clear()
-        self._end_matching(lambda _, lease: lease.expire_at_ms <= now_ms)
+        self._end_leases_where(lambda _, lease: lease.expire_at_ms <= now_ms)
         if not self._leases:
             self._effects.remove_consumer(self)
 
-    def _end_matching(self, should_end: Callable[[DbKey, Lease], bool]) -> None:
+    def _end_leases_where(self, should_end: Callable[[DbKey, Lease], bool]) -> None:
         ended = [db_key for db_key, lease in self._leases.items() if should_end(db_key, lease)]
         if not ended:
             return
-        # All leases end now, but beyond `_MAX_ENDED_PER_BATCH`, their waiters are notified later.
-        for db_key in ended[_MAX_ENDED_PER_BATCH:]:
+        # All leases end now, but beyond `_MAX_LEASES_ENDED_PER_BATCH`, their waiters are notified
+        # later.
+        for db_key in ended[_MAX_LEASES_ENDED_PER_BATCH:]:
             self._leases[db_key].expire_at_ms = 0
-        for index, key in ended[:_MAX_ENDED_PER_BATCH]:
+        for index, key in ended[:_MAX_LEASES_ENDED_PER_BATCH]:
             self._drop((index, key))
             self._effects.record_change(index, key, "g", b"")
         self._effects.deliver()
@@ -229,7 +232,7 @@ def _keys_only_expired_or_evicted(batch: EffectBatch) -> Collection[DbKey]:
     """Return the keys whose only change in this batch was expiration or eviction."""
     kinds: dict[DbKey, set[str]] = {}
     for event in batch.events:
-        kinds.setdefault((event.database, event.key), set()).add(event.kind)
+        kinds.setdefault((event.database, event.key), set()).add(event.event_class)
     # Ignore key miss events ("m"), which aren't changes.
     return {
         db_key

@@ -35,8 +35,8 @@ _MIN_MESSAGE_INTERVAL_MS: Final = 1000
 class Endpoints(NamedTuple):
     """The `host:port` of a node, for clients without and with TLS."""
 
-    plain: str
-    tls: str
+    plaintext_address: str
+    tls_address: str
 
 
 def format_slots(slots: Iterable[int]) -> bytes:
@@ -73,7 +73,7 @@ class MaintenanceNotifier:
         self._migrating_slots: set[int] = set()
         #: (from, to) -> slots.
         self._migrated_slots: dict[tuple[Endpoints, Endpoints], set[int]] = {}
-        self._next_migrating_ms = self._next_migrated_ms = 0
+        self._next_migrating_notice_ms = self._next_migrated_ms = 0
 
     def subscribe(self, session: Session, endpoint_type: bytes) -> None:
         """Subscribe a session."""
@@ -111,16 +111,16 @@ class MaintenanceNotifier:
     def send_pending(self) -> None:
         """Send pending announcements, unless the last message of their kind was too recent."""
         now_ms = self._context.clock.monotonic_ms
-        if self._migrating_slots and now_ms >= self._next_migrating_ms:
-            self._next_migrating_ms = now_ms + _MIN_MESSAGE_INTERVAL_MS
+        if self._migrating_slots and now_ms >= self._next_migrating_notice_ms:
+            self._next_migrating_notice_ms = now_ms + _MIN_MESSAGE_INTERVAL_MS
             slots, self._migrating_slots = self._migrating_slots, set()
-            self._push(b"SMIGRATING", lambda _: bulk(format_slots(slots)))
+            self._push_to_subscribers(b"SMIGRATING", lambda _: bulk(format_slots(slots)))
         if self._migrated_slots and now_ms >= self._next_migrated_ms:
             self._next_migrated_ms = now_ms + _MIN_MESSAGE_INTERVAL_MS
             moves, self._migrated_slots = self._migrated_slots, {}
-            self._push(b"SMIGRATED", partial(_encode_moves, moves))
+            self._push_to_subscribers(b"SMIGRATED", partial(_encode_slot_migrations, moves))
 
-    def _push(self, message_type: bytes, content: Callable[[bool], bytes]) -> None:
+    def _push_to_subscribers(self, message_type: bytes, content: Callable[[bool], bytes]) -> None:
         """Send a message to all subscribers. `content` is told whether a client uses TLS."""
         sessions = self._clients.sessions
         if self._last_sequence_number is None:
@@ -137,7 +137,9 @@ class MaintenanceNotifier:
                 session.push(messages[session.uses_tls])
 
 
-def _encode_moves(moves: Mapping[tuple[Endpoints, Endpoints], set[int]], uses_tls: bool) -> bytes:
+def _encode_slot_migrations(
+    moves: Mapping[tuple[Endpoints, Endpoints], set[int]], uses_tls: bool
+) -> bytes:
     rows = [
         bulk_array((source[uses_tls].encode(), target[uses_tls].encode(), format_slots(slots)))
         for (source, target), slots in moves.items()

@@ -16,10 +16,10 @@ from ..core import MemoryBudget
 
 #: The smallest `maxmemory` that is a limit for the whole process. Below it, a few pages or buffers
 #: would matter more than the data, so only the bytes in use count and no reserve is kept.
-_LARGE_LIMIT_BYTES: Final = 32 << 20
+_RESIDENT_LIMIT_MIN_MAXMEMORY: Final = 32 << 20
 #: The margin is this fraction of `maxmemory`, with an upper bound.
-_MARGIN_FRACTION: Final = 0.005
-MARGIN_MAX_BYTES: Final = 4 << 20
+_EVICTION_HEADROOM_FRACTION: Final = 0.005
+EVICTION_HEADROOM_MAX_BYTES: Final = 4 << 20
 
 
 class LimitState(Enum):
@@ -46,9 +46,9 @@ class MemoryOverhead:
     #: The table of keys that clients have cached.
     tracking_bytes: int = 0
     #: The ghost entries of the adaptive policy.
-    ghost_bytes: int = 0
+    ghost_entry_bytes: int = 0
     #: Space in the allocator's pages that keys can't use. Always 0 unless the limit is large.
-    wasted_bytes: int = 0
+    fragmentation_bytes: int = 0
     #: The dictionaries and samples of value compression.
     compression_bytes: int = 0
 
@@ -58,8 +58,8 @@ class MemoryOverhead:
         return (
             self.clients_bytes
             + self.tracking_bytes
-            + self.ghost_bytes
-            + self.wasted_bytes
+            + self.ghost_entry_bytes
+            + self.fragmentation_bytes
             + self.compression_bytes
         )
 
@@ -85,14 +85,14 @@ class MemoryLimit:
         #: Upper bound on the data during an overdraft: the lowest usage so far, plus the margin.
         self._overdraft_ceiling_bytes = 0
         #: Whether the process has stayed far above `maxmemory`. Only true if the limit is large.
-        self.is_overrun = False
+        self.is_far_above_maxmemory = False
         #: `evicted_count` when the limit was set. If it's unchanged, the cache has never been full.
-        self._evicted_before = 0
+        self._evicted_count_when_set = 0
 
     @property
     def applies_to_resident_memory(self) -> bool:
         """Whether the limit applies to the resident memory of the process."""
-        return self.maxmemory_bytes >= _LARGE_LIMIT_BYTES
+        return self.maxmemory_bytes >= _RESIDENT_LIMIT_MIN_MAXMEMORY
 
     @property
     def data_limit_bytes(self) -> int:
@@ -102,9 +102,11 @@ class MemoryLimit:
     @property
     def eviction_target_bytes(self) -> int:
         """The usage at which the chore stops. A full cache keeps the margin free for commands."""
-        has_been_full = self._budget.evicted_count != self._evicted_before
+        has_been_full = self._budget.evicted_count != self._evicted_count_when_set
         return self.data_limit_bytes - (
-            self._margin_bytes if has_been_full and self.applies_to_resident_memory else 0
+            self._eviction_headroom_bytes
+            if has_been_full and self.applies_to_resident_memory
+            else 0
         )
 
     @property
@@ -115,7 +117,7 @@ class MemoryLimit:
     @property
     def state(self) -> LimitState:
         """The current state, which follows from the terms and the size of the data."""
-        if self.is_overrun:
+        if self.is_far_above_maxmemory:
             return LimitState.OVERRUN
         if not self.overdraft_bytes:
             return LimitState.FULL if self.is_exceeded else LimitState.BELOW
@@ -123,15 +125,17 @@ class MemoryLimit:
         return LimitState.WRITERS_WAIT if has_grown and self.is_exceeded else LimitState.OVERDRAWN
 
     @property
-    def _margin_bytes(self) -> int:
-        return min(int(self.maxmemory_bytes * _MARGIN_FRACTION), MARGIN_MAX_BYTES)
+    def _eviction_headroom_bytes(self) -> int:
+        return min(
+            int(self.maxmemory_bytes * _EVICTION_HEADROOM_FRACTION), EVICTION_HEADROOM_MAX_BYTES
+        )
 
     def set_maxmemory(self, size_bytes: int) -> None:
         """Start over with a new `maxmemory`."""
         self.maxmemory_bytes = size_bytes
         self.unaccounted_bytes = self.overdraft_bytes = 0
-        self.is_overrun = False
-        self._evicted_before = self._budget.evicted_count
+        self.is_far_above_maxmemory = False
+        self._evicted_count_when_set = self._budget.evicted_count
         self._update_core_budget()
 
     def set_overhead(self, overhead: MemoryOverhead) -> None:
@@ -146,12 +150,12 @@ class MemoryLimit:
 
     def set_overrun(self, is_overrun: bool) -> None:
         """Enter or leave the state `OVERRUN`. It doesn't change the limit for data."""
-        self.is_overrun = is_overrun
+        self.is_far_above_maxmemory = is_overrun
 
     def allow_overdraft(self) -> None:
         """Allow the current excess, up to the ceiling, so that the chore can evict it."""
         used_bytes, data_bytes = self._budget.used_bytes, self.data_limit_bytes
-        ceiling_bytes = used_bytes + self._margin_bytes
+        ceiling_bytes = used_bytes + self._eviction_headroom_bytes
         # The ceiling only falls, unless the overdraft is new or the limit has risen above it.
         if not (
             self.overdraft_bytes and data_bytes < self._overdraft_ceiling_bytes < ceiling_bytes

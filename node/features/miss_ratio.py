@@ -15,11 +15,11 @@ from ..dispatch.context import NodeContext
 
 #: The points on the curve, as multiples of the current memory size.
 MEMORY_SIZE_MULTIPLES: Final = (0.25, 0.5, 1, 2, 4)
-_HALF_LIFE_MS: Final = 3_600_000
+_READ_WEIGHT_HALF_LIFE_MS: Final = 3_600_000
 _SAMPLED_READS_MIN: Final = 1000
 #: Without a limit, small datasets are sampled as if they had this size, because tracking every key
 #: is expensive.
-_MIN_SAMPLED_SIZE_BYTES: Final = 32 << 20
+_MIN_ASSUMED_DATASET_BYTES: Final = 32 << 20
 
 
 @frozen
@@ -32,9 +32,9 @@ class MissRatioCurve:
     lru_miss_ratio: float
     #: The size that `MEMORY_SIZE_MULTIPLES` refers to: `maxmemory` if set, otherwise the size of
     #: the data.
-    memory_bytes: int
+    current_size_bytes: int
     #: The number of reads that the curve is based on, with older reads weighted less.
-    reads: int
+    weighted_read_count: int
 
 
 class MissRatioEstimator:
@@ -74,26 +74,30 @@ class MissRatioEstimator:
         keyspace, sample = self._context.keyspace, self._sample
         if sample is None:
             return
-        if not sample.threshold:
+        if not sample.sampling_hash_threshold:
             self._last_hits_and_misses = self._hits_and_misses()
         elif (counted := self._hits_and_misses()) != self._last_hits_and_misses:
             now_ms = self._context.clock.monotonic_ms
-            decay = 0.5 ** ((now_ms - self._last_counted_ms) / _HALF_LIFE_MS)
+            decay = 0.5 ** ((now_ms - self._last_counted_ms) / _READ_WEIGHT_HALF_LIFE_MS)
             self._reads = decay * self._reads + sum(counted) - sum(self._last_hits_and_misses)
             self._misses = decay * self._misses + counted[1] - self._last_hits_and_misses[1]
             pairs = zip(self._lru_misses, sample.take_misses(), strict=True)
             self._lru_misses = [decay * old + new for old, new in pairs]
             self._last_hits_and_misses, self._last_counted_ms = counted, now_ms
         budget = keyspace.budget
-        if budget.used_bytes > keyspace.metadata_bytes and (count := keyspace.key_count()):
-            data_bytes = budget.used_bytes - keyspace.metadata_bytes
+        if budget.used_bytes > keyspace.extension_metadata_bytes and (
+            count := keyspace.key_count()
+        ):
+            data_bytes = budget.used_bytes - keyspace.extension_metadata_bytes
             if budget.is_limited:
                 capacity_bytes = span_bytes = max(
-                    data_bytes, budget.limit_bytes - keyspace.metadata_bytes
+                    data_bytes, budget.limit_bytes - keyspace.extension_metadata_bytes
                 )
             else:
-                capacity_bytes, span_bytes = data_bytes, max(data_bytes, _MIN_SAMPLED_SIZE_BYTES)
-            sample.fit(capacity_bytes, data_bytes / count, MEMORY_SIZE_MULTIPLES[-1] * span_bytes)
+                capacity_bytes, span_bytes = data_bytes, max(data_bytes, _MIN_ASSUMED_DATASET_BYTES)
+            sample.fit_sampling_rate(
+                capacity_bytes, data_bytes / count, MEMORY_SIZE_MULTIPLES[-1] * span_bytes
+            )
 
     def curve(self) -> MissRatioCurve | None:
         """Return the current curve, or None if too few reads have been sampled."""

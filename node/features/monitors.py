@@ -11,7 +11,7 @@ from typing import Final
 
 from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
-from ..dispatch.redaction import redacted
+from ..dispatch.redaction import redact_request
 from ..dispatch.session import ClientFeature, Session
 
 _NEEDS_ESCAPE_PATTERN: Final = re.compile(rb'[^\x20-\x7e]|["\\]')
@@ -29,7 +29,7 @@ _NAMED_ESCAPES: Final = {
 class Monitors(ClientFeature):
     """The clients of one node that use MONITOR."""
 
-    flags = "O"
+    client_list_flags = "O"
     is_listen_only = True
 
     def __init__(self, context: NodeContext, gate: Gate) -> None:
@@ -40,8 +40,8 @@ class Monitors(ClientFeature):
     def add(self, session: Session) -> None:
         """Start sending requests to `session`."""
         self._sessions[session.id] = session
-        session.start(self)
-        self._gate.set_monitor(self.show)
+        session.start_feature(self)
+        self._gate.set_monitor(self.broadcast_command)
 
     def needs_gate(self, session: Session) -> bool:
         """Return True, because the gate must deny data access to monitors."""
@@ -53,7 +53,7 @@ class Monitors(ClientFeature):
         if not self._sessions:
             self._gate.set_monitor(None)
 
-    def show(self, session: Session, args: list[bytes]) -> None:
+    def broadcast_command(self, session: Session, args: list[bytes]) -> None:
         """Send an executed request; the gate has already omitted confidential ones."""
         line = self._format_line(session, args)
         for watcher in self._sessions.values():
@@ -61,7 +61,7 @@ class Monitors(ClientFeature):
 
     def _format_line(self, session: Session, args: list[bytes]) -> bytes:
         seconds, microseconds = divmod(self._context.clock.unix_time_us(), 1_000_000)
-        shown = redacted(args, self._context.config.is_sensitive)
+        shown = redact_request(args, self._context.config.is_sensitive)
         return b"+%d.%06d [%d %b] %b\r\n" % (
             seconds,
             microseconds,

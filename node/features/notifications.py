@@ -24,8 +24,8 @@ from ..data.effects import OPT_IN_EVENT_CLASSES, ConsumerInterest, EffectBatch, 
 from ..dispatch.context import NodeContext
 from .pubsub import PubSub
 
-_FIELD_CHANNEL_FLAGS: Final = frozenset("STIV")
-_CHANNEL_FLAGS: Final = _FIELD_CHANNEL_FLAGS | {"K", "E"}
+_HASH_FIELD_CHANNEL_FLAGS: Final = frozenset("STIV")
+_CHANNEL_FLAGS: Final = _HASH_FIELD_CHANNEL_FLAGS | {"K", "E"}
 
 
 class KeyspaceNotifications:
@@ -39,17 +39,17 @@ class KeyspaceNotifications:
         self.interest = ConsumerInterest()
         #: Publishes a message on all other nodes; None without a cluster.
         self._publish_to_cluster: Callable[[bytes, bytes], None] | None = None
-        context.config.on_change("notify-keyspace-events", self._on_config)
-        self._on_config()
+        context.config.on_change("notify-keyspace-events", self._on_config_change)
+        self._on_config_change()
 
-    def _on_config(self) -> None:
+    def _on_config_change(self) -> None:
         """Apply the directive."""
         flags = self._context.config.notify_keyspace_events
         self._channel_flags = flags & _CHANNEL_FLAGS
         self._event_classes = flags - _CHANNEL_FLAGS
         self.interest = ConsumerInterest(
-            misses=not self._event_classes.isdisjoint(OPT_IN_EVENT_CLASSES),
-            fields="h" in flags and not flags.isdisjoint(_FIELD_CHANNEL_FLAGS),
+            wants_opt_in_events=not self._event_classes.isdisjoint(OPT_IN_EVENT_CLASSES),
+            wants_hash_fields="h" in flags and not flags.isdisjoint(_HASH_FIELD_CHANNEL_FLAGS),
         )
         effects = self._context.keyspace.effects
         if self._event_classes and self._channel_flags:
@@ -57,7 +57,7 @@ class KeyspaceNotifications:
         else:
             effects.remove_consumer(self)
 
-    def join(self, publish_to_cluster: Callable[[bytes, bytes], None]) -> None:
+    def set_cluster_publisher(self, publish_to_cluster: Callable[[bytes, bytes], None]) -> None:
         """Set the callback that publishes events to the other nodes of the cluster."""
         self._publish_to_cluster = publish_to_cluster
 
@@ -75,15 +75,17 @@ class KeyspaceNotifications:
         if self._context.config.cluster_share_keyspace_events:
             if self._context.keyspace.database(0).is_replica:
                 return
-        elif not (pubsub.channels.listeners or pubsub.patterns.listeners):
+        elif not (pubsub.channels.subscribers_by_name or pubsub.patterns.subscribers_by_name):
             return
         for event in batch.events:
-            if event.kind in self._event_classes:
-                for channel, message in _messages(event, self._channel_flags):
+            if event.event_class in self._event_classes:
+                for channel, message in _channel_messages_for_event(event, self._channel_flags):
                     self._publish(channel, message)
 
 
-def _messages(event: KeyEvent, channels: frozenset[str]) -> Iterator[tuple[bytes, bytes]]:
+def _channel_messages_for_event(
+    event: KeyEvent, channels: frozenset[str]
+) -> Iterator[tuple[bytes, bytes]]:
     """Yield the (channel, message) pairs for an event, in the same order as Redis."""
     _, name, key, database, fields = event
     if "K" in channels:

@@ -7,7 +7,7 @@ to make room for them. `runtime/clients/login_queue.py` limits their CPU time.
 
 Idle connections don't count toward this budget, because a pool may open thousands of them before
 sending the first AUTH. Their number is limited by `maxclients`, and for TLS also by
-`tls_peers_max`.
+`pending_tls_limit`.
 """
 
 from collections.abc import Callable
@@ -25,25 +25,25 @@ from .client_eviction import IDLE_CLIENT_BYTES, client_bytes
 LOGIN_BUFFER_BUDGET_BYTES: Final = 8 << 20
 LOGIN_TIMEOUT_MS: Final = 30_000
 #: At `maxclients`, a new client can replace one that hasn't logged in for this long.
-REPLACEABLE_AFTER_MS: Final = 1000
+UNAUTHENTICATED_GRACE_MS: Final = 1000
 #: The memory that OpenSSL allocates for a handshake, even if the peer only announces a message.
 TLS_HANDSHAKE_BYTES: Final = 200 << 10
 #: The memory that OpenSSL allocates for an idle connection.
 IDLE_TLS_CONNECTION_BYTES: Final = 48 << 10
 #: Freeing more than necessary avoids sorting all clients again for the next byte.
-_EVICTION_TARGET_BYTES: Final = LOGIN_BUFFER_BUDGET_BYTES * 3 // 4
+_BUFFER_BYTES_AFTER_EVICTION: Final = LOGIN_BUFFER_BUDGET_BYTES * 3 // 4
 #: Without a limit, unread replies would fill megabytes of kernel memory for each connection.
 UNAUTHENTICATED_REPLIES_MAX_BYTES: Final = 64 << 10
 _WARNING_INTERVAL_MS: Final = 60_000
-_TLS_PEERS_MIN: Final = 512
-_MEMORY_PER_TLS_PEER: Final = 512 << 10
+_PENDING_TLS_LIMIT_MIN: Final = 512
+_MAXMEMORY_PER_PENDING_TLS: Final = 512 << 10
 
 
-def tls_peers_max(config: Config) -> int:
+def pending_tls_limit(config: Config) -> int:
     """Return the limit on concurrent TLS handshakes, and on unauthenticated TLS clients."""
     if not config.maxmemory:
         return config.maxclients
-    return max(_TLS_PEERS_MIN, config.maxmemory // _MEMORY_PER_TLS_PEER)
+    return max(_PENDING_TLS_LIMIT_MIN, config.maxmemory // _MAXMEMORY_PER_PENDING_TLS)
 
 
 @define
@@ -84,13 +84,13 @@ class PortPendingLogins:
         if session not in self._pending:
             return
         self._tls_sessions[session] = None
-        limit = tls_peers_max(self._context.config)
+        limit = pending_tls_limit(self._context.config)
         if len(self._tls_sessions) > limit:
             self._remove_finished()
         while len(self._tls_sessions) > limit:
             self._disconnect(next(iter(self._tls_sessions)))
 
-    def note(self, session: Session, unread_bytes: int, reply_bytes: int) -> None:
+    def enforce_buffer_limits(self, session: Session, unread_bytes: int, reply_bytes: int) -> None:
         """Enforce the limits, given a client's unparsed input and its newest replies."""
         pending = self._pending.get(session)
         if pending is None:
@@ -109,15 +109,15 @@ class PortPendingLogins:
         self._buffer_bytes += size_bytes - pending.size_bytes
         pending.size_bytes = size_bytes
         if self._buffer_bytes > LOGIN_BUFFER_BUDGET_BYTES:
-            self._make_room()
+            self._disconnect_largest_clients()
 
     def maybe_replaceable_client(self) -> Session | None:
         """Return the oldest client if it has had enough time to authenticate, or None."""
         now_ms = self._context.clock.monotonic_ms
         while self._pending:
             session, pending = next(iter(self._pending.items()))
-            if not self._is_finished(session):
-                return session if now_ms - pending.since_ms >= REPLACEABLE_AFTER_MS else None
+            if not self._is_no_longer_pending(session):
+                return session if now_ms - pending.since_ms >= UNAUTHENTICATED_GRACE_MS else None
             self._remove(session)
         return None
 
@@ -132,15 +132,15 @@ class PortPendingLogins:
         ]:
             self._disconnect(session, "it did not authenticate")
 
-    def _make_room(self) -> None:
+    def _disconnect_largest_clients(self) -> None:
         self._remove_finished()
-        if self._buffer_bytes <= _EVICTION_TARGET_BYTES:
+        if self._buffer_bytes <= _BUFFER_BYTES_AFTER_EVICTION:
             return
         # Among clients of equal size, the oldest are disconnected first. A client that connects and
         # sends AUTH is both small and new, so it can log in during a flood.
         for session in sorted(self._pending, key=lambda each: -self._pending[each].size_bytes):
             self._disconnect(session)
-            if self._buffer_bytes <= _EVICTION_TARGET_BYTES:
+            if self._buffer_bytes <= _BUFFER_BYTES_AFTER_EVICTION:
                 break
         now_ms = self._context.clock.monotonic_ms
         if now_ms >= self._next_warning_ms:
@@ -151,11 +151,11 @@ class PortPendingLogins:
                 "the largest are being disconnected. Check who can reach this port."
             )
 
-    def _is_finished(self, session: Session) -> bool:
+    def _is_no_longer_pending(self, session: Session) -> bool:
         return session.id not in self._clients.sessions or not session.awaits_login
 
     def _remove_finished(self) -> None:
-        for session in [*filter(self._is_finished, self._pending)]:
+        for session in [*filter(self._is_no_longer_pending, self._pending)]:
             self._remove(session)
 
     def _remove(self, session: Session) -> None:
@@ -171,7 +171,7 @@ class PortPendingLogins:
         self._remove(session)
         # Free the input now. The runtime only closes the connection after this pass, during which
         # many other clients may send more data.
-        session.stream.drop()
+        session.stream.discard_input()
         session.close(after_reply=False)
 
 
@@ -179,17 +179,21 @@ class PendingLogins:
     """The unauthenticated peers of all ports of a node."""
 
     def __init__(self, context: NodeContext, clients: Clients) -> None:
-        self.resp = PortPendingLogins(context, clients, is_http=False)
-        self.http = PortPendingLogins(context, clients, is_http=True)
+        self.resp_port_logins = PortPendingLogins(context, clients, is_http=False)
+        self.http_port_logins = PortPendingLogins(context, clients, is_http=True)
         #: Functions that return the memory of peers without a session: TLS handshakes, bus links.
-        self.meters: list[Callable[[], int]] = []
+        self.memory_usage_callbacks: list[Callable[[], int]] = []
 
     @property
     def used_bytes(self) -> int:
         """The memory of all unauthenticated peers, which must not be taken from the data."""
-        return self.resp.used_bytes + self.http.used_bytes + sum(meter() for meter in self.meters)
+        return (
+            self.resp_port_logins.used_bytes
+            + self.http_port_logins.used_bytes
+            + sum(meter() for meter in self.memory_usage_callbacks)
+        )
 
     def on_tick(self) -> None:
         """Enforce the deadline for logging in."""
-        self.resp.on_tick()
-        self.http.on_tick()
+        self.resp_port_logins.on_tick()
+        self.http_port_logins.on_tick()

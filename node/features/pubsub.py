@@ -21,14 +21,14 @@ from ..resp.encoder import RESP2, bulk, integer, pack_bulks
 from ..values.glob import compile_glob
 
 #: Dicts serve as ordered sets, so subscribers get a message in the order of their subscriptions.
-Listeners = dict[Session, None]
+SubscriberSet = dict[Session, None]
 
 
 class Subscriptions(ClientFeature):
     """The subscriptions of one session."""
 
     __slots__ = ("_pubsub", "channels", "patterns", "shard_channels")
-    flags = "P"
+    client_list_flags = "P"
 
     def __init__(self, pubsub: "PubSub") -> None:
         self._pubsub = pubsub
@@ -45,7 +45,7 @@ class Subscriptions(ClientFeature):
         """Return True for RESP2, where the client would mistake most replies for messages."""
         return session.push_encoder is RESP2
 
-    def check(self, session: Session, command: Command) -> None:
+    def check_command_allowed(self, session: Session, command: Command) -> None:
         """Reject commands that RESP2 doesn't allow while subscribed."""
         if session.encoder is RESP2 and Trait.ALLOWED_WHILE_SUBSCRIBED not in command.traits:
             raise CommandError(
@@ -53,7 +53,7 @@ class Subscriptions(ClientFeature):
                 b"RESET are allowed in this context" % command.full_name.encode(),
             )
 
-    def is_allowed(self, user: User) -> bool:
+    def is_allowed_for_user(self, user: User) -> bool:
         """Return whether the user may access all subscribed channels and patterns."""
         selectors = user.selectors
         if any(selector.has_all_channels for selector in selectors):
@@ -66,10 +66,10 @@ class Subscriptions(ClientFeature):
 
     def on_stop(self, session: Session) -> None:
         """Remove all subscriptions without confirmations."""
-        for table in self._pubsub.tables:
-            for name in table.subscribed_names(self):
+        for table in self._pubsub.subscriber_tables:
+            for name in table.get_subscribed_names(self):
                 table.remove(session, name)
-            table.subscribed_names(self).clear()
+            table.get_subscribed_names(self).clear()
         session.is_subscribed = False
         if session.kind is ClientKind.PUBSUB:
             session.kind = ClientKind.NORMAL
@@ -79,10 +79,10 @@ class SubscriberTable:
     """The subscribers for one of the three types of subscriptions."""
 
     __slots__ = (
-        "listeners",
+        "get_subscribed_names",
+        "get_subscription_count",
         "subscribe_reply_type",
-        "subscribed_names",
-        "subscription_count",
+        "subscribers_by_name",
         "unsubscribe_reply_type",
     )
 
@@ -94,22 +94,22 @@ class SubscriberTable:
     ) -> None:
         self.subscribe_reply_type = prefix + b"subscribe"
         self.unsubscribe_reply_type = prefix + b"unsubscribe"
-        self.listeners: dict[bytes, Listeners] = {}
+        self.subscribers_by_name: dict[bytes, SubscriberSet] = {}
         #: Returns the names that a session has subscribed to in this table.
-        self.subscribed_names = names_of
+        self.get_subscribed_names = names_of
         #: Returns the subscription count to report in this table's confirmations.
-        self.subscription_count = counts
+        self.get_subscription_count = counts
 
     def add(self, session: Session, name: bytes) -> None:
         """Subscribe `session` to `name`."""
-        self.listeners.setdefault(name, {})[session] = None
+        self.subscribers_by_name.setdefault(name, {})[session] = None
 
     def remove(self, session: Session, name: bytes) -> None:
         """Unsubscribe `session` from `name`."""
-        listeners = self.listeners[name]
+        listeners = self.subscribers_by_name[name]
         del listeners[session]
         if not listeners:
-            del self.listeners[name]
+            del self.subscribers_by_name[name]
 
 
 def _count_channels_and_patterns(subscriptions: Subscriptions) -> int:
@@ -133,35 +133,41 @@ class PubSub:
             lambda subscriptions: subscriptions.shard_channels,
             lambda subscriptions: len(subscriptions.shard_channels),
         )
-        self.tables: Final = (self.channels, self.patterns, self.shard_channels)
+        self.subscriber_tables: Final = (self.channels, self.patterns, self.shard_channels)
         self._matchers: dict[bytes, Callable[[bytes], bool]] = {}
-        shared = self._core_channels = context.channels
-        shared.by_channel, shared.by_pattern = self.channels.listeners, self.patterns.listeners
-        shared.by_shard_channel = self.shard_channels.listeners
-        shared.match, shared.pass_on = self._publish_by_pattern, None
-        shared.awake, shared.plain = clients.awake, RESP2
+        shared = self._core_channels = context.subscriptions
+        shared.by_channel, shared.by_pattern = (
+            self.channels.subscribers_by_name,
+            self.patterns.subscribers_by_name,
+        )
+        shared.by_shard_channel = self.shard_channels.subscribers_by_name
+        shared.deliver_to_pattern_subscribers, shared.forward_to_cluster = (
+            self._publish_by_pattern,
+            None,
+        )
+        shared.clients_with_output, shared.resp2_encoder = clients.ready_sessions, RESP2
 
-    def join(self, publish_to_cluster: Callable[[bytes, bytes], None]) -> None:
+    def set_cluster_publisher(self, publish_to_cluster: Callable[[bytes, bytes], None]) -> None:
         """Forward published messages to the other nodes of a cluster."""
 
         def pass_on(channel: bytes, message: bytes) -> None:
             self._loop.has_called_python = True
             publish_to_cluster(channel, message)
 
-        self._core_channels.pass_on = pass_on
+        self._core_channels.forward_to_cluster = pass_on
 
     # --- subscribing -------------------------------------------------------------------------
 
     def subscribe(self, session: Session, table: SubscriberTable, names: Iterable[bytes]) -> bytes:
         """Subscribe a session and return one confirmation per name."""
-        subscriptions = session.feature(Subscriptions)
+        subscriptions = session.feature_state(Subscriptions)
         if subscriptions is None:
             subscriptions = Subscriptions(self)
-            session.start(subscriptions)
+            session.start_feature(subscriptions)
             session.is_subscribed = True
             if session.kind is ClientKind.NORMAL:
                 session.kind = ClientKind.PUBSUB
-        subscribed = table.subscribed_names(subscriptions)
+        subscribed = table.get_subscribed_names(subscriptions)
         confirmations: list[bytes] = []
         for name in names:
             if name not in subscribed:
@@ -170,11 +176,11 @@ class PubSub:
                 if table is self.patterns and name not in self._matchers:
                     self._matchers[name] = compile_glob(name)
             confirmations.append(
-                _confirmation(
+                _encode_subscription_reply(
                     session,
                     table.subscribe_reply_type,
                     name,
-                    table.subscription_count(subscriptions),
+                    table.get_subscription_count(subscriptions),
                 )
             )
         return b"".join(confirmations)
@@ -183,24 +189,28 @@ class PubSub:
         self, session: Session, table: SubscriberTable, names: Collection[bytes]
     ) -> bytes:
         """Unsubscribe a session from these names, or from all if none are given."""
-        subscriptions = session.feature(Subscriptions) or Subscriptions(self)
-        subscribed = table.subscribed_names(subscriptions)
+        subscriptions = session.feature_state(Subscriptions) or Subscriptions(self)
+        subscribed = table.get_subscribed_names(subscriptions)
         reply_type = table.unsubscribe_reply_type
         confirmations: list[bytes] = []
         for name in names or list(subscribed):
             if name in subscribed:
-                self._leave(session, table, subscribed, name)
+                self._remove_subscription(session, table, subscribed, name)
             confirmations.append(
-                _confirmation(session, reply_type, name, table.subscription_count(subscriptions))
+                _encode_subscription_reply(
+                    session, reply_type, name, table.get_subscription_count(subscriptions)
+                )
             )
         if not confirmations:
             confirmations.append(
-                _confirmation(session, reply_type, None, table.subscription_count(subscriptions))
+                _encode_subscription_reply(
+                    session, reply_type, None, table.get_subscription_count(subscriptions)
+                )
             )
         self._leave_pubsub_mode_if_empty(session, subscriptions)
         return b"".join(confirmations)
 
-    def _leave(
+    def _remove_subscription(
         self, session: Session, table: SubscriberTable, subscribed: dict[bytes, None], name: bytes
     ) -> None:
         del subscribed[name]
@@ -209,22 +219,22 @@ class PubSub:
     def _leave_pubsub_mode_if_empty(self, session: Session, subscriptions: Subscriptions) -> None:
         """Turn a session back into a normal client if it has no subscriptions left."""
         if not subscriptions.stored_name_count:
-            session.stop(Subscriptions)
+            session.stop_feature(Subscriptions)
 
-    def on_slots_left(self, slots: Collection[int]) -> None:
+    def on_slots_lost(self, slots: Collection[int]) -> None:
         """Unsubscribe clients from shard channels in slots that have moved to another shard."""
         table = self.shard_channels
-        for name in [name for name in table.listeners if key_slot(name) in slots]:
-            for session in list(table.listeners[name]):
-                subscriptions = session.feature(Subscriptions)
+        for name in [name for name in table.subscribers_by_name if key_slot(name) in slots]:
+            for session in list(table.subscribers_by_name[name]):
+                subscriptions = session.feature_state(Subscriptions)
                 assert subscriptions is not None
-                self._leave(session, table, subscriptions.shard_channels, name)
+                self._remove_subscription(session, table, subscriptions.shard_channels, name)
                 session.push(
-                    _confirmation(
+                    _encode_subscription_reply(
                         session,
                         table.unsubscribe_reply_type,
                         name,
-                        table.subscription_count(subscriptions),
+                        table.get_subscription_count(subscriptions),
                     )
                 )
                 self._leave_pubsub_mode_if_empty(session, subscriptions)
@@ -238,24 +248,24 @@ class PubSub:
     def _publish_by_pattern(self, channel: bytes, message: bytes) -> int:
         count = 0
         matchers = self._matchers
-        for pattern, listeners in self.patterns.listeners.items():
+        for pattern, listeners in self.patterns.subscribers_by_name.items():
             if matchers[pattern](channel):
                 packed = pack_bulks((b"pmessage", pattern, channel, message))
                 count += deliver_to_subscribers(self._core_channels, listeners, packed)
-        if len(matchers) > 2 * len(self.patterns.listeners) + 16:
-            self._matchers = {name: matchers[name] for name in self.patterns.listeners}
+        if len(matchers) > 2 * len(self.patterns.subscribers_by_name) + 16:
+            self._matchers = {name: matchers[name] for name in self.patterns.subscribers_by_name}
         return count
 
     def publish_shard(self, channel: bytes, message: bytes) -> int:
         """Like `publish`, for a shard channel."""
-        listeners = self.shard_channels.listeners.get(channel)
+        listeners = self.shard_channels.subscribers_by_name.get(channel)
         if listeners is None:
             return 0
         return deliver_to_subscribers(
             self._core_channels, listeners, pack_bulks((b"smessage", channel, message))
         )
 
-    def deliver(self, channel: bytes, message: bytes, is_sharded: bool) -> None:
+    def deliver_from_cluster(self, channel: bytes, message: bytes, is_sharded: bool) -> None:
         """Send a message that another node of the cluster has forwarded."""
         if is_sharded:
             self.publish_shard(channel, message)
@@ -263,7 +273,9 @@ class PubSub:
             self.publish(channel, message)
 
 
-def _confirmation(session: Session, reply_type: bytes, name: bytes | None, count: int) -> bytes:
+def _encode_subscription_reply(
+    session: Session, reply_type: bytes, name: bytes | None, count: int
+) -> bytes:
     encoder = session.encoder
     shown = encoder.null if name is None else bulk(name)
     return b"".join((encoder.push_header(3), bulk(reply_type), shown, integer(count)))

@@ -26,11 +26,12 @@ from .pending_logins import PendingLogins
 
 _MB: Final = 1 << 20
 #: The cgroup memory used by the interpreter, and by the kernel for sockets and page tables.
-_EMPTY_NODE_BYTES: Final = 64 * _MB
+_BASELINE_PROCESS_BYTES: Final = 64 * _MB
 _CGROUP_POLL_INTERVAL_MS: Final = 10_000
-#: The process may exceed the limit by limit / _SLACK_DIVISOR or _SLACK_BYTES, whichever is larger.
-_SLACK_DIVISOR: Final = 32
-_SLACK_BYTES: Final = 4 * _MB
+#: The process may exceed the limit by limit / _TOLERATED_EXCESS_DIVISOR or
+#: _TOLERATED_EXCESS_MIN_BYTES, whichever is larger.
+_TOLERATED_EXCESS_DIVISOR: Final = 32
+_TOLERATED_EXCESS_MIN_BYTES: Final = 4 * _MB
 #: Below the limit, trim when free memory may exceed the resident size divided by this.
 _TRIM_THRESHOLD_DIVISOR: Final = 4
 _TRIM_RETRY_MS: Final = 10_000
@@ -38,14 +39,14 @@ _TRIM_RETRY_MS: Final = 10_000
 _MAX_UNACCOUNTED_DIVISOR: Final = 2
 #: The most fragmentation that is attributed to unauthenticated peers after a trim. A trim can't
 #: release partly used arenas of the Python heap, or the free end of a worker thread's C heap.
-_LOGIN_RESIDUE_BYTES: Final = 16 * _MB
+_LOGIN_FRAGMENTATION_MAX_BYTES: Final = 16 * _MB
 #: Shorter-lived allocations, such as a large reply, don't cause evictions.
-_SUSTAINED_USAGE_MS: Final = 300
-#: Writes are rejected once the process has exceeded the limit by limit / _OVERRUN_DIVISOR plus
-#: _OVERRUN_BYTES for this long.
-_OVERRUN_DIVISOR: Final = 10
-_OVERRUN_BYTES: Final = 16 * _MB
-_OVERRUN_MS: Final = 1000
+_SUSTAINED_USAGE_MIN_MS: Final = 300
+#: Writes are rejected once the process has exceeded the limit by limit / _OVERRUN_THRESHOLD_DIVISOR
+#: plus _OVERRUN_THRESHOLD_BASE_BYTES for this long.
+_OVERRUN_THRESHOLD_DIVISOR: Final = 10
+_OVERRUN_THRESHOLD_BASE_BYTES: Final = 16 * _MB
+_OVERRUN_GRACE_MS: Final = 1000
 
 
 def auto_maxmemory_bytes(cgroup_bytes: int, machine_bytes: int) -> int:
@@ -53,7 +54,7 @@ def auto_maxmemory_bytes(cgroup_bytes: int, machine_bytes: int) -> int:
     if not 0 < cgroup_bytes < machine_bytes:
         return machine_bytes * 3 // 4
     # A node may peak at 1.15 times its limit plus 16 MB.
-    return max((cgroup_bytes - _EMPTY_NODE_BYTES) * 85 // 100, cgroup_bytes // 8)
+    return max((cgroup_bytes - _BASELINE_PROCESS_BYTES) * 85 // 100, cgroup_bytes // 8)
 
 
 class AutoMaxmemory:
@@ -74,7 +75,9 @@ class AutoMaxmemory:
     def _resolve_auto(self) -> str | None:
         if isinstance(self._config.maxmemory, AutoSize):
             try:
-                self._config.put(Config.maxmemory, AutoSize(self._compute_limit_bytes()))
+                self._config.set_without_hooks(
+                    Config.maxmemory, AutoSize(self._compute_limit_bytes())
+                )
             except OSError as failure:
                 return f"cannot read the cgroup memory limit: {failure.strerror}"
         return None
@@ -104,11 +107,11 @@ class ResidentMemory:
         self._context = context
         self._limit = limit
         self._eviction = eviction
-        self._logins = logins
+        self._pending_logins = logins
         #: The memory that unauthenticated peers use or have left behind. Only a trim lowers it.
-        self._exempt_bytes = 0
+        self._exempt_login_bytes = 0
         #: The memory that they were using when the last trim started.
-        self._logins_at_trim_bytes = 0
+        self._login_bytes_at_last_trim = 0
         #: The lowest amount of unaccounted memory since the last trim.
         self._min_unaccounted_bytes = 0
         #: Whether garbage was pending during the last trim, and when to retry regardless.
@@ -118,7 +121,7 @@ class ResidentMemory:
         #: Since when the process has been far above the limit, or None if it isn't.
         self._far_above_limit_since_ms: int | None = None
         #: The resident size and the size of the data when writes were last rejected in that period.
-        self._sizes_at_last_rejection: tuple[int, int] | None = None
+        self._sizes_when_writes_rejected: tuple[int, int] | None = None
         #: Returns the memory usage by category, except for the data. Set by the machine.
         self.usage_by_category: Callable[[], Mapping[str, int]] = dict
 
@@ -128,8 +131,8 @@ class ResidentMemory:
 
     def should_trim(self, resident_bytes: int, now_ms: int) -> bool:
         """Return whether to release free memory now. `resident_bytes` excludes the empty node."""
-        is_freeing, limit_bytes = self._context.garbage.is_busy, self._limit.maxmemory_bytes
-        slack_bytes = _slack_bytes(limit_bytes)
+        is_freeing, limit_bytes = self._context.lazy_free.is_busy, self._limit.maxmemory_bytes
+        slack_bytes = _tolerated_excess_bytes(limit_bytes)
         is_above = (
             self._limit.applies_to_resident_memory and resident_bytes > limit_bytes + slack_bytes
         )
@@ -141,47 +144,51 @@ class ResidentMemory:
                 min(0, self._min_unaccounted_bytes),
                 False,
             )
-        uncounted_bytes = self._unaccounted_bytes(resident_bytes, self._logins.used_bytes)
+        uncounted_bytes = self._unaccounted_bytes(resident_bytes, self._pending_logins.used_bytes)
         self._min_unaccounted_bytes = min(self._min_unaccounted_bytes, uncounted_bytes)
         grown_bytes = uncounted_bytes - self._min_unaccounted_bytes
         # Trimming blocks every client that needs the C heap, for a few microseconds per free block.
         # Below the limit, wait until a lot has been freed and the blocks have coalesced.
-        has_grown_much = grown_bytes > max(_SLACK_BYTES, resident_bytes // _TRIM_THRESHOLD_DIVISOR)
+        has_grown_much = grown_bytes > max(
+            _TOLERATED_EXCESS_MIN_BYTES, resident_bytes // _TRIM_THRESHOLD_DIVISOR
+        )
         if not (grown_bytes > slack_bytes // 2 if is_above else has_grown_much and not is_freeing):
             return False
         self._was_freeing_at_last_trim, self._next_trim_retry_ms = (
             is_freeing,
             now_ms + _TRIM_RETRY_MS,
         )
-        self._logins_at_trim_bytes = self._logins.used_bytes
+        self._login_bytes_at_last_trim = self._pending_logins.used_bytes
         return True
 
     def record_trim(self, resident_bytes: int) -> None:
         """Record the resident size after a trim."""
         # The trim runs in a thread, so it may have missed the peers that left in the meantime.
-        login_bytes = max(self._logins_at_trim_bytes, self._logins.used_bytes)
+        login_bytes = max(self._login_bytes_at_last_trim, self._pending_logins.used_bytes)
         self._min_unaccounted_bytes = self._unaccounted_bytes(resident_bytes, login_bytes)
-        freed_bytes = self._exempt_bytes - login_bytes
-        residue_bytes = max(0, min(freed_bytes, self._min_unaccounted_bytes, _LOGIN_RESIDUE_BYTES))
-        self._exempt_bytes = login_bytes + residue_bytes
+        freed_bytes = self._exempt_login_bytes - login_bytes
+        residue_bytes = max(
+            0, min(freed_bytes, self._min_unaccounted_bytes, _LOGIN_FRAGMENTATION_MAX_BYTES)
+        )
+        self._exempt_login_bytes = login_bytes + residue_bytes
 
-    def adjust_budget(self, resident_bytes: int, now_ms: int) -> None:
+    def adjust_data_limit(self, resident_bytes: int, now_ms: int) -> None:
         """Lower the limit for data by the memory that has stayed unaccounted for a while."""
         keyspace, limit, recent = self._context.keyspace, self._limit, self._recent_samples
         limit_bytes = limit.maxmemory_bytes
-        slack_bytes = _slack_bytes(limit_bytes)
+        slack_bytes = _tolerated_excess_bytes(limit_bytes)
         # During mass eviction after lowering the limit, freed memory hasn't been released yet.
         is_comparable = (
             limit.applies_to_resident_memory
             and keyspace.budget.used_bytes <= limit_bytes + slack_bytes
         )
-        self._exempt_bytes = max(self._exempt_bytes, self._logins.used_bytes)
+        self._exempt_login_bytes = max(self._exempt_login_bytes, self._pending_logins.used_bytes)
         if is_comparable:
-            uncounted_bytes = self._unaccounted_bytes(resident_bytes, self._exempt_bytes)
+            uncounted_bytes = self._unaccounted_bytes(resident_bytes, self._exempt_login_bytes)
             recent.append((now_ms, uncounted_bytes - slack_bytes))
         else:
             recent.append((now_ms, limit.unaccounted_bytes))
-        while len(recent) > 1 and recent[1][0] <= now_ms - _SUSTAINED_USAGE_MS:
+        while len(recent) > 1 and recent[1][0] <= now_ms - _SUSTAINED_USAGE_MIN_MS:
             recent.popleft()
         sustained_bytes = min(size_bytes for _, size_bytes in recent)
         # With `noeviction`, this is 0.
@@ -192,47 +199,52 @@ class ResidentMemory:
             is_comparable and sustained_bytes > max_bytes and not keyspace.is_replica
         )
         if not (eviction_cannot_help and self._is_far_above_limit(resident_bytes)):
-            self._far_above_limit_since_ms = self._sizes_at_last_rejection = None
+            self._far_above_limit_since_ms = self._sizes_when_writes_rejected = None
         elif self._far_above_limit_since_ms is None:
             self._far_above_limit_since_ms = now_ms
         is_sustained = (
             self._far_above_limit_since_ms is not None
-            and now_ms - self._far_above_limit_since_ms >= _OVERRUN_MS
+            and now_ms - self._far_above_limit_since_ms >= _OVERRUN_GRACE_MS
         )
-        is_overrun = is_sustained and not self._can_reuse_memory(resident_bytes)
-        if is_overrun != limit.is_overrun:
+        is_overrun = is_sustained and not self._can_reuse_deleted_key_memory(resident_bytes)
+        if is_overrun != limit.is_far_above_maxmemory:
             if is_overrun:
-                self._sizes_at_last_rejection = (resident_bytes, keyspace.budget.used_bytes)
-            self._eviction.set_overrun(is_overrun)
+                self._sizes_when_writes_rejected = (resident_bytes, keyspace.budget.used_bytes)
+            self._eviction.set_rejecting_writes(is_overrun)
             self._log_overrun(resident_bytes)
 
-    def _can_reuse_memory(self, resident_bytes: int) -> bool:
+    def _can_reuse_deleted_key_memory(self, resident_bytes: int) -> bool:
         """Return whether new keys can replace keys that were deleted during the overrun.
 
         Deleting keys may not shrink the process, because the remaining objects pin the pages of the
         Python heap. Writes may use that space until the data or the process outgrows its old size.
         """
-        if self._sizes_at_last_rejection is None:
+        if self._sizes_when_writes_rejected is None:
             return False
-        old_resident_bytes, old_data_bytes = self._sizes_at_last_rejection
-        slack_bytes = _slack_bytes(self._limit.maxmemory_bytes)
+        old_resident_bytes, old_data_bytes = self._sizes_when_writes_rejected
+        slack_bytes = _tolerated_excess_bytes(self._limit.maxmemory_bytes)
         freed_bytes = old_data_bytes - self._context.keyspace.budget.used_bytes
-        is_enough = freed_bytes > (slack_bytes if self._limit.is_overrun else 0)
+        is_enough = freed_bytes > (slack_bytes if self._limit.is_far_above_maxmemory else 0)
         return is_enough and resident_bytes <= old_resident_bytes + slack_bytes
 
     def _is_far_above_limit(self, resident_bytes: int) -> bool:
         limit_bytes = self._limit.maxmemory_bytes
         # New keys can reuse the free space in the allocator's pages.
-        needed_bytes = resident_bytes - page_stats().unused
-        return needed_bytes > limit_bytes + limit_bytes // _OVERRUN_DIVISOR + _OVERRUN_BYTES
+        needed_bytes = resident_bytes - page_stats().unused_bytes
+        return (
+            needed_bytes
+            > limit_bytes
+            + limit_bytes // _OVERRUN_THRESHOLD_DIVISOR
+            + _OVERRUN_THRESHOLD_BASE_BYTES
+        )
 
     def _log_overrun(self, resident_bytes: int) -> None:
         log = self._context.log
-        if not self._limit.is_overrun:
+        if not self._limit.is_far_above_maxmemory:
             log.notice("Enough memory has been freed. Accepting writes.")
             return
         data_bytes = self._context.keyspace.budget.used_bytes
-        sizes = {**self.usage_by_category(), "free space in pages": page_stats().unused}
+        sizes = {**self.usage_by_category(), "free space in pages": page_stats().unused_bytes}
         sizes["unknown (fragmentation or extensions)"] = (
             resident_bytes - data_bytes - sum(sizes.values())
         )
@@ -248,5 +260,5 @@ class ResidentMemory:
         )
 
 
-def _slack_bytes(size_bytes: int) -> int:
-    return max(_SLACK_BYTES, size_bytes // _SLACK_DIVISOR)
+def _tolerated_excess_bytes(size_bytes: int) -> int:
+    return max(_TOLERATED_EXCESS_MIN_BYTES, size_bytes // _TOLERATED_EXCESS_DIVISOR)

@@ -1,9 +1,9 @@
 """CLIENT TRACKING: sends invalidation messages to clients that cache values.
 
 By default, the node remembers which client read which key, and notifies it once when the key
-changes (`ClientTracking.table`). In broadcasting mode, a client is notified of all keys with its
-prefixes, and nothing is remembered for it. As in Redis, keys are not distinguished by database.
-Invalidations caused by a client's own command follow the reply.
+changes (`ClientTracking.readers_by_key`). In broadcasting mode, a client is notified of all keys
+with its prefixes, and nothing is remembered for it. As in Redis, keys are not distinguished by
+database. Invalidations caused by a client's own command follow the reply.
 
 Reads are recorded after a command has run, for the keys of read-only commands. Clients are stored
 by ID, so disconnected ones need no cleanup. While no client uses tracking, this module neither
@@ -32,12 +32,12 @@ from .pubsub import Subscriptions
 _INVALIDATION_CHANNEL: Final = b"__redis__:invalidate"
 #: The maximum number of keys evicted from the table after one command, in addition to two for each
 #: key that the command has read.
-_EVICTIONS_MAX: Final = 100
+_TABLE_EVICTIONS_PER_COMMAND: Final = 100
 #: The table may use maxmemory / _TABLE_MAXMEMORY_DIVISOR or _TABLE_MIN_BYTES, whichever is larger.
 _TABLE_MAXMEMORY_DIVISOR: Final = 10
 _TABLE_MIN_BYTES: Final = 1 << 20
 #: The memory of a table entry, without its key and readers: a node in the table and an empty dict.
-_ENTRY_BYTES: Final = 320
+_TABLE_ENTRY_OVERHEAD_BYTES: Final = 320
 
 
 class TrackingState(ClientFeature):
@@ -56,7 +56,7 @@ class TrackingState(ClientFeature):
         self.is_noloop = False
         self.prefixes: list[bytes] = []
         #: Whether CLIENT CACHING applies to the next command.
-        self.has_client_caching = False
+        self.is_client_caching_pending = False
 
     @property
     def stored_name_count(self) -> int:
@@ -64,14 +64,16 @@ class TrackingState(ClientFeature):
         return len(self.prefixes)
 
     @property
-    def flags(self) -> str:
+    def client_list_flags(self) -> str:
         """`t` for tracking, `R` for a broken redirection, `B` for broadcasting mode."""
         return "t" + "R" * self.is_redirect_broken + "B" * self.is_broadcast
 
     def needs_gate(self, session: Session) -> bool:
         """Return whether the gate must report the client's next reads or its own writes."""
         return (
-            self.is_noloop or self.has_client_caching or not (self.is_opt_in or self.is_broadcast)
+            self.is_noloop
+            or self.is_client_caching_pending
+            or not (self.is_opt_in or self.is_broadcast)
         )
 
     def on_stop(self, session: Session) -> None:
@@ -87,17 +89,17 @@ class ClientTracking:
         self._clients = clients
         self._gate = gate
         #: key -> the IDs of the sessions that have read it; the oldest entry is evicted first.
-        self.table: OrderedDict[bytes, dict[int, None]] = OrderedDict()
-        self.item_count = 0
+        self.readers_by_key: OrderedDict[bytes, dict[int, None]] = OrderedDict()
+        self.key_reader_pair_count = 0
         #: prefix -> the sessions that have subscribed to it in broadcasting mode.
-        self.prefixes: dict[bytes, dict[Session, None]] = {}
+        self.sessions_by_prefix: dict[bytes, dict[Session, None]] = {}
         self._sessions: dict[Session, TrackingState] = {}
         context.config.on_change("tracking-table-max-keys", self.enforce_table_limit)
 
     @property
     def interest(self) -> ConsumerInterest:
         """The effects to consume. Without prefixes, only keys that clients have read matter."""
-        return ConsumerInterest(marked_slots=not self.prefixes)
+        return ConsumerInterest(wants_only_watched_keys=not self.sessions_by_prefix)
 
     # --- clients -----------------------------------------------------------------------------
 
@@ -117,7 +119,7 @@ class ClientTracking:
         if tracker is None:
             tracker = self._sessions[session] = TrackingState(self)
             if len(self._sessions) == 1:
-                self._gate.set_tracking_listeners(self.after_command, self._on_touch)
+                self._gate.set_tracking_listeners(self.after_command, self._on_key_modified)
         tracker.redirect_id = redirect_id
         tracker.is_broadcast = is_broadcast
         tracker.is_opt_in, tracker.is_opt_out = is_opt_in, is_opt_out
@@ -127,31 +129,31 @@ class ClientTracking:
             for prefix in prefixes or [b""]:
                 if prefix not in tracker.prefixes:
                     tracker.prefixes.append(prefix)
-                self.prefixes.setdefault(prefix, {})[session] = None
+                self.sessions_by_prefix.setdefault(prefix, {})[session] = None
         self._context.keyspace.effects.add_consumer(self)
-        session.start(tracker)
+        session.start_feature(tracker)
 
     def remove_session(self, session: Session) -> None:
         """Remove a session that has disconnected or disabled tracking."""
         tracker = self._sessions.pop(session)
         for prefix in tracker.prefixes:
-            listeners = self.prefixes[prefix]
+            listeners = self.sessions_by_prefix[prefix]
             listeners.pop(session, None)
             if not listeners:
-                del self.prefixes[prefix]
+                del self.sessions_by_prefix[prefix]
         effects = self._context.keyspace.effects
         if self._sessions:
             effects.add_consumer(self)
         elif self._gate.after_each_command is not None:
             self._gate.set_tracking_listeners(None, None)
             effects.remove_consumer(self)
-            self._clear()
+            self._clear_table()
 
-    def _clear(self) -> None:
-        for key in self.table:
-            self._context.keyspace.effects.mark(key_slot(key), -1)
-        self.table.clear()
-        self.item_count = self._clients.tracking_bytes = 0
+    def _clear_table(self) -> None:
+        for key in self.readers_by_key:
+            self._context.keyspace.effects.adjust_slot_watch_count(key_slot(key), -1)
+        self.readers_by_key.clear()
+        self.key_reader_pair_count = self._clients.tracking_table_bytes = 0
 
     # --- reads -------------------------------------------------------------------------------
 
@@ -161,48 +163,48 @@ class ClientTracking:
         reader = session
         if tracker is None:
             # The reads of a script are attributed to the client that runs it.
-            reader = self._gate.running or session
+            reader = self._gate.running_session or session
             tracker = self._sessions.get(reader)
             if tracker is None:
                 return
         # The reads of a script are recorded for each of its commands.
         if Flag.READONLY in command.flags and command.variant_selector is None:
             if tracker.is_opt_in:
-                should_track = tracker.has_client_caching
+                should_track = tracker.is_client_caching_pending
             elif tracker.is_opt_out:
-                should_track = not tracker.has_client_caching
+                should_track = not tracker.is_client_caching_pending
             else:
                 should_track = not tracker.is_broadcast
             if should_track and command.key_finder is not None:
-                self._remember(reader.id, command.key_finder(args))
+                self._track_read_keys(reader.id, command.key_finder(args))
         if (
-            tracker.has_client_caching
+            tracker.is_client_caching_pending
             and session.queue is None
-            and not self._context.keyspace.effects.depth
+            and not self._context.keyspace.effects.nesting_depth
             and Trait.KEEPS_CLIENT_CACHING not in command.traits
         ):
-            tracker.has_client_caching = False
-            reader.reclassify()
+            tracker.is_client_caching_pending = False
+            reader.reevaluate_gating()
 
-    def _remember(self, session_id: int, keys: Sequence[bytes]) -> None:
-        table, clients = self.table, self._clients
+    def _track_read_keys(self, session_id: int, keys: Sequence[bytes]) -> None:
+        table, clients = self.readers_by_key, self._clients
         for key in keys:
             readers = table.get(key)
             if readers is None:
                 readers = table[key] = {}
-                self._context.keyspace.effects.mark(key_slot(key), 1)
-                clients.tracking_bytes += _entry_bytes(key, 0)
+                self._context.keyspace.effects.adjust_slot_watch_count(key_slot(key), 1)
+                clients.tracking_table_bytes += _entry_bytes(key, 0)
             if session_id not in readers:
                 readers[session_id] = None
-                self.item_count += 1
-                clients.tracking_bytes += DICT_ENTRY_BYTES
-        self._shrink(_EVICTIONS_MAX + 2 * len(keys))
+                self.key_reader_pair_count += 1
+                clients.tracking_table_bytes += DICT_ENTRY_BYTES
+        self._evict_oldest_entries(_TABLE_EVICTIONS_PER_COMMAND + 2 * len(keys))
 
     def enforce_table_limit(self) -> None:
         """Invalidate some of the oldest keys if the table is too large."""
-        self._shrink(_EVICTIONS_MAX)
+        self._evict_oldest_entries(_TABLE_EVICTIONS_PER_COMMAND)
 
-    def _shrink(self, most: int) -> None:
+    def _evict_oldest_entries(self, most: int) -> None:
         config = self._context.config
         keys_max = config.tracking_table_max_keys or inf
         bytes_max = (
@@ -211,34 +213,37 @@ class ClientTracking:
             else inf
         )
         for _ in range(most):
-            if len(self.table) <= keys_max and self._clients.tracking_bytes <= bytes_max:
+            if (
+                len(self.readers_by_key) <= keys_max
+                and self._clients.tracking_table_bytes <= bytes_max
+            ):
                 return
-            self._invalidate(next(iter(self.table)), None)
+            self._invalidate(next(iter(self.readers_by_key)), None)
 
     # --- changes -----------------------------------------------------------------------------
 
-    def _on_touch(self, key: bytes) -> None:
+    def _on_key_modified(self, key: bytes) -> None:
         """Invalidate a changed key. A later read in the same transaction tracks it again."""
-        if key in self.table:
-            self._invalidate(key, self._gate.running)
+        if key in self.readers_by_key:
+            self._invalidate(key, self._gate.running_session)
 
     def on_effects(self, batch: EffectBatch) -> None:
         """Notify the sessions in broadcasting mode, and all sessions after a flush."""
-        if self.prefixes and batch.touched:
-            self._broadcast(batch, self._gate.running)
-        if batch.flushed and not any(
+        if self.sessions_by_prefix and batch.touched_keys:
+            self._broadcast(batch, self._gate.running_session)
+        if batch.flushed_databases and not any(
             command.args[0].upper() == b"SWAPDB" for command in batch.commands
         ):
-            self._clear()
+            self._clear_table()
             for session in list(self._sessions):
                 # Encode null in the tracking session's protocol, not the redirection target's.
-                self._send(session, session.push_encoder.null)
+                self._send_invalidation(session, session.push_encoder.null)
 
     def _invalidate(self, key: bytes, running: Session | None) -> None:
-        readers = self.table.pop(key)
-        self._context.keyspace.effects.mark(key_slot(key), -1)
-        self.item_count -= len(readers)
-        self._clients.tracking_bytes -= _entry_bytes(key, len(readers))
+        readers = self.readers_by_key.pop(key)
+        self._context.keyspace.effects.adjust_slot_watch_count(key_slot(key), -1)
+        self.key_reader_pair_count -= len(readers)
+        self._clients.tracking_table_bytes -= _entry_bytes(key, len(readers))
         sessions = self._clients.sessions
         keys = bulk_array([key])
         for session_id in readers:
@@ -247,29 +252,29 @@ class ClientTracking:
             if session is None or tracker is None or tracker.is_broadcast:
                 continue
             if not (tracker.is_noloop and session is running):
-                self._send(session, keys)
+                self._send_invalidation(session, keys)
 
     def _broadcast(self, batch: EffectBatch, running: Session | None) -> None:
         """Send one message per prefix, with all keys in order."""
         last_kind = {
-            event.key: event.kind
+            event.key: event.event_class
             for event in batch.events
-            if event.kind not in OPT_IN_EVENT_CLASSES
+            if event.event_class not in OPT_IN_EVENT_CLASSES
         }
         databases: dict[bytes, list[int]] = {}
-        for database, key in batch.touched:
+        for database, key in batch.touched_keys:
             databases.setdefault(key, []).append(database)
         touched = sorted(databases)
-        for prefix, listeners in sorted(self.prefixes.items(), key=_prefix_of):
+        for prefix, listeners in sorted(self.sessions_by_prefix.items(), key=_prefix_of):
             keys = [key for key in touched if key.startswith(prefix)]
             if not keys:
                 continue
             message = bulk_array(keys)
             for session in list(listeners):
-                user = session.account
+                user = session.acl_user
                 is_noloop = session is running and self._sessions[session].is_noloop
                 if user.is_unrestricted and not is_noloop:
-                    self._send(session, message)
+                    self._send_invalidation(session, message)
                     continue
                 # Clients only get the names of keys that they may read.
                 reported_keys = [
@@ -283,9 +288,9 @@ class ClientTracking:
                         key for key in reported_keys if last_kind.get(key) in ("x", "e")
                     ]
                 if reported_keys:
-                    self._send(session, bulk_array(reported_keys))
+                    self._send_invalidation(session, bulk_array(reported_keys))
 
-    def _send(self, session: Session, keys: bytes) -> None:
+    def _send_invalidation(self, session: Session, keys: bytes) -> None:
         """Send encoded keys to a session, or to its redirection target."""
         tracker = self._sessions[session]
         target = session
@@ -306,7 +311,9 @@ class ClientTracking:
 
 
 def _entry_bytes(key: bytes, reader_count: int) -> int:
-    return _ENTRY_BYTES + bytes_object_size(len(key)) + reader_count * DICT_ENTRY_BYTES
+    return (
+        _TABLE_ENTRY_OVERHEAD_BYTES + bytes_object_size(len(key)) + reader_count * DICT_ENTRY_BYTES
+    )
 
 
 def _prefix_of(entry: tuple[bytes, dict[Session, None]]) -> bytes:

@@ -44,12 +44,16 @@ class WriterQueue:
         #: Whether the most recent eviction by a command was slow.
         self.is_eviction_slow = False
         #: The waiting writers, in FIFO order, with the memory of each, and its total.
-        self._waits: dict[ChoreWait, int] = {}
+        self._bytes_by_waiting_writer: dict[ChoreWait, int] = {}
         self._size_bytes = 0
         #: The id of the client whose turn it is.
         self._next_writer_id: int | None = None
         self._chore = chores.add(
-            "writers", self._step, self._waits.__len__, high_backlog=1, is_once_per_turn=True
+            "writers",
+            self._resume_writers,
+            self._bytes_by_waiting_writer.__len__,
+            high_backlog=1,
+            is_once_per_turn=True,
         )
 
     @property
@@ -60,7 +64,7 @@ class WriterQueue:
             > _QUEUE_BASE_CAPACITY_BYTES + self._limit.maxmemory_bytes // _QUEUE_MAXMEMORY_DIVISOR
         )
 
-    def note(self, elapsed_ns: int) -> None:
+    def record_eviction_time(self, elapsed_ns: int) -> None:
         """Record how long a command spent on eviction."""
         self.is_eviction_slow = elapsed_ns > _SLOW_EVICTION_NS
 
@@ -73,30 +77,30 @@ class WriterQueue:
             return False
         if not ChoreWait.can_wait(session):
             return False
-        wait = ChoreWait(self._clients, session, self._release)
-        self._waits[wait] = _WRITER_OVERHEAD_BYTES + sum(map(len, args))
-        self._size_bytes += self._waits[wait]
-        wait.begin(args)
-        self.wake()
+        wait = ChoreWait(self._clients, session, self._remove_writer)
+        self._bytes_by_waiting_writer[wait] = _WRITER_OVERHEAD_BYTES + sum(map(len, args))
+        self._size_bytes += self._bytes_by_waiting_writer[wait]
+        wait.start_offset(args)
+        self.schedule_next_writer()
         return True
 
-    def _release(self, wait: ChoreWait) -> None:
-        self._size_bytes -= self._waits.pop(wait)
+    def _remove_writer(self, wait: ChoreWait) -> None:
+        self._size_bytes -= self._bytes_by_waiting_writer.pop(wait)
 
-    def wake(self) -> None:
+    def schedule_next_writer(self) -> None:
         """Schedule the next writer's turn, if one can run."""
-        if self._has_next:
+        if self._can_resume_writer:
             self._chore.wake()
 
     @property
-    def _has_next(self) -> bool:
-        return bool(self._waits) and not self._are_writes_outpacing_eviction()
+    def _can_resume_writer(self) -> bool:
+        return bool(self._bytes_by_waiting_writer) and not self._are_writes_outpacing_eviction()
 
-    def _step(self, is_time_up: Callable[[], bool]) -> bool:
-        while self._has_next:
-            wait = next(iter(self._waits))
+    def _resume_writers(self, is_time_up: Callable[[], bool]) -> bool:
+        while self._can_resume_writer:
+            wait = next(iter(self._bytes_by_waiting_writer))
             wait.end()
             if self.is_eviction_slow:
                 self._next_writer_id = wait.session.id
                 break
-        return self._has_next
+        return self._can_resume_writer

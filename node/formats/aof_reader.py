@@ -15,16 +15,16 @@ import hiredis
 
 from ..data.propagation import encode_command
 
-_HEADER_MAX_BYTES: Final = 128
+_LENGTH_LINE_MAX_BYTES: Final = 128
 _LINE_MAX_BYTES: Final = 1024
-_HEADER_NUMBER_MAX: Final = 1 << 31
+_DECLARED_LENGTH_MAX: Final = 1 << 31
 _NUMBER_MAX_DIGITS: Final = 19
 #: An incomplete command of this size is handed over to `_LargeCommandParser`.
 _LARGE_COMMAND_BYTES: Final = 256 * 1024
 #: The start of an annotation that may follow every command. Hiredis can parse it as a simple
 #: string.
 _COMMON_ANNOTATION_PATTERN: Final = re.compile(rb"#(?=(?:WRITES|OFFSET|TS):[0-9a-f:]{1,100}\r\n)")
-_CONTROL_CHARACTER: Final = re.compile(rb"[\x00-\x08\x0a-\x1f]")
+_CONTROL_CHARACTER_PATTERN: Final = re.compile(rb"[\x00-\x08\x0a-\x1f]")
 
 
 class AofFormatError(Exception):
@@ -36,7 +36,7 @@ class AofFormatError(Exception):
 
 
 #: The encoded size of an empty argument.
-_EMPTY_ARG_BYTES: Final = len(b"$0\r\n\r\n")
+_EMPTY_ARG_ENCODED_SIZE: Final = len(b"$0\r\n\r\n")
 
 
 class AofReader:
@@ -44,15 +44,15 @@ class AofReader:
 
     def __init__(self, offset: int = 0, *, with_annotations: bool = False) -> None:
         #: The end of the last complete command in the file.
-        self.offset = offset
+        self.last_command_end_offset = offset
         #: Whether to also return `#` annotations, as commands with a single element.
         self._with_annotations = with_annotations
         #: The last annotation, if no command follows it.
         self.trailing_annotation = b""
         #: The commands and annotations in the latest `feed`.
-        self.entries: list[list[bytes]] = []
+        self.last_parsed_entries: list[list[bytes]] = []
         self._unparsed = b""
-        self._large: _LargeCommandParser | None = None
+        self._large_command_parser: _LargeCommandParser | None = None
         #: Don't try to parse again before this much input is available.
         self._min_bytes_to_retry = 0
         self._is_at_eof = False
@@ -62,9 +62,11 @@ class AofReader:
         self._chunk_offset = offset
 
     @property
-    def rest_bytes(self) -> int:
+    def incomplete_command_bytes(self) -> int:
         """The size of the incomplete command."""
-        return len(self._unparsed) + (0 if self._large is None else self._large.size_bytes)
+        return len(self._unparsed) + (
+            0 if self._large_command_parser is None else self._large_command_parser.size_bytes
+        )
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """Add a chunk and return the complete commands. Raise AofFormatError if it is corrupt.
@@ -73,50 +75,55 @@ class AofReader:
         lost.
         """
         buffer = self._unparsed + data if self._unparsed else data
-        self._chunk_offset = self.offset
-        self.entries, self._entry_offsets = [], None
-        if self._large is not None:
-            return self._continue_large(self._large, buffer)
+        self._chunk_offset = self.last_command_end_offset
+        self.last_parsed_entries, self._entry_offsets = [], None
+        if self._large_command_parser is not None:
+            return self._continue_large_command(self._large_command_parser, buffer)
         if len(buffer) < self._min_bytes_to_retry:
             self._unparsed = buffer
             return []
         entries, size = (None, 0) if self._is_at_eof else _parse_fast(buffer)
         if entries is None:
-            entries, self._entry_offsets, size = _parse_strict(buffer, self.offset)
+            entries, self._entry_offsets, size = _parse_strict(buffer, self.last_command_end_offset)
         if entries:
             self.trailing_annotation = entries[-1][0] if _is_annotation(entries[-1]) else b""
-        self.entries = entries
-        self.offset += size
+        self.last_parsed_entries = entries
+        self.last_command_end_offset += size
         self._unparsed = buffer[size:] if size else buffer
         # Avoid reparsing a huge command for every chunk.
         self._min_bytes_to_retry = 0 if size else 2 * len(buffer)
         if not size and len(buffer) >= _LARGE_COMMAND_BYTES:
-            self._large, self._min_bytes_to_retry = _LargeCommandParser(), 0
-            return self._continue_large(self._large, buffer)
+            self._large_command_parser, self._min_bytes_to_retry = _LargeCommandParser(), 0
+            return self._continue_large_command(self._large_command_parser, buffer)
         if self._with_annotations or b"#" not in buffer:
             return entries
         return [args for args in entries if len(args) > 1 or not _is_annotation(args)]
 
-    def _continue_large(self, large: "_LargeCommandParser", buffer: bytes) -> list[list[bytes]]:
+    def _continue_large_command(
+        self, large: "_LargeCommandParser", buffer: bytes
+    ) -> list[list[bytes]]:
         try:
             self._unparsed = buffer[large.feed(buffer) :]
         except ValueError:
-            raise AofFormatError(self.offset) from None
+            raise AofFormatError(self.last_command_end_offset) from None
         if large.is_complete:
-            self._large, self.trailing_annotation = None, b""
-            self.offset += large.size_bytes
-            self.entries = [large.args]
-        return self.entries
+            self._large_command_parser, self.trailing_annotation = None, b""
+            self.last_command_end_offset += large.size_bytes
+            self.last_parsed_entries = [large.args]
+        return self.last_parsed_entries
 
     def finish(self) -> list[list[bytes]]:
-        """Return the remaining commands at EOF. `rest_bytes` is then the truncated size."""
+        """Return the remaining commands at EOF.
+
+        `incomplete_command_bytes` is then the truncated size.
+        """
         self._min_bytes_to_retry = 0
-        self._is_at_eof, self.entries = True, []
+        self._is_at_eof, self.last_parsed_entries = True, []
         return self.feed(b"") if self._unparsed else []
 
     def offset_of_command(self, index: int) -> int:
         """Return the offset of a command from the latest `feed`."""
-        entries = self.entries
+        entries = self.last_parsed_entries
         if not self._with_annotations:
             index = [number for number, args in enumerate(entries) if not _is_annotation(args)][
                 index
@@ -135,43 +142,45 @@ class _LargeCommandParser:
     def __init__(self) -> None:
         self.args: list[bytes] = []
         self.size_bytes = 0
-        self._count: int | None = None
+        self._expected_arg_count: int | None = None
         #: The incomplete argument, and the number of its bytes that are still missing.
-        self._argument: BytesIO | None = None
+        self._partial_argument: BytesIO | None = None
         self._missing_bytes = 0
 
     @property
     def is_complete(self) -> bool:
-        return len(self.args) == self._count
+        return len(self.args) == self._expected_arg_count
 
     def feed(self, buffer: bytes) -> int:
         """Parse input, and return the number of bytes used. Raise ValueError if it is malformed."""
         position = 0
-        while not self.is_complete and (end := self._step(buffer, position)) > position:
+        while not self.is_complete and (end := self._parse_next_part(buffer, position)) > position:
             position = end
         self.size_bytes += position
         return position
 
-    def _step(self, buffer: bytes, position: int) -> int:
-        if self._argument is None:
-            header = _parse_header_at(buffer, position, 0x2A if self._count is None else 0x24)
+    def _parse_next_part(self, buffer: bytes, position: int) -> int:
+        if self._partial_argument is None:
+            header = _parse_length_line_at(
+                buffer, position, 0x2A if self._expected_arg_count is None else 0x24
+            )
             if header is None:
                 return position
-            if self._count is None:
-                self._count = header[0]
+            if self._expected_arg_count is None:
+                self._expected_arg_count = header[0]
             else:
-                self._argument, self._missing_bytes = BytesIO(), header[0]
+                self._partial_argument, self._missing_bytes = BytesIO(), header[0]
             return header[1]
         if self._missing_bytes:
-            count = self._argument.write(buffer[position : position + self._missing_bytes])
+            count = self._partial_argument.write(buffer[position : position + self._missing_bytes])
             self._missing_bytes -= count
             return position + count
         if position + 2 > len(buffer):
             return position
         if not buffer.startswith(b"\r\n", position):
             raise ValueError(position)
-        self.args.append(self._argument.getvalue())
-        self._argument = None
+        self.args.append(self._partial_argument.getvalue())
+        self._partial_argument = None
         return position + 2
 
 
@@ -199,8 +208,8 @@ def _parse_fast(buffer: bytes) -> tuple[list[list[bytes]] | None, int]:
         return None, 0
     packed = b"".join(encoded)
     size = len(packed)
-    rest = buffer[size : size + _HEADER_MAX_BYTES]
-    is_partial_line = rest[:1] == b"#" and len(rest) < _HEADER_MAX_BYTES and b"\n" not in rest
+    rest = buffer[size : size + _LENGTH_LINE_MAX_BYTES]
+    is_partial_line = rest[:1] == b"#" and len(rest) < _LENGTH_LINE_MAX_BYTES and b"\n" not in rest
     if not buffer.startswith(packed) or [] in entries:
         return None, 0
     return (entries, size) if rest[:1] in (b"", b"*") or is_partial_line else (None, 0)
@@ -222,7 +231,7 @@ def _parse_strict(buffer: bytes, offset: int) -> tuple[list[list[bytes]], list[i
                     return _partial_result_or_raise(commands, starts, position, offset)
                 break
             line = buffer[position:end].removesuffix(b"\r")
-            if _CONTROL_CHARACTER.search(line):
+            if _CONTROL_CHARACTER_PATTERN.search(line):
                 # Zeros that start inside an annotation would hide the commands that they replaced.
                 return _partial_result_or_raise(commands, starts, position, offset)
             commands.append([line])
@@ -255,7 +264,7 @@ def parse_command_at(buffer: bytes, position: int) -> tuple[list[bytes], int] | 
 
     Raise ValueError if it is malformed.
     """
-    header = _parse_header_at(buffer, position, 0x2A)
+    header = _parse_length_line_at(buffer, position, 0x2A)
     if header is None:
         return None
     count, position = header
@@ -263,7 +272,7 @@ def parse_command_at(buffer: bytes, position: int) -> tuple[list[bytes], int] | 
         raise ValueError(count)
     args: list[bytes] = []
     for _ in range(count):
-        header = _parse_header_at(buffer, position, 0x24)
+        header = _parse_length_line_at(buffer, position, 0x24)
         if header is None:
             return None
         length, start = header
@@ -276,29 +285,29 @@ def parse_command_at(buffer: bytes, position: int) -> tuple[list[bytes], int] | 
     return args, position
 
 
-def min_complete_size(buffer: bytes, position: int) -> int:
+def min_size_to_complete_command(buffer: bytes, position: int) -> int:
     """Return the minimum buffer length that could hold the entire truncated command."""
-    header = _parse_header_at(buffer, position, 0x2A)
+    header = _parse_length_line_at(buffer, position, 0x2A)
     if header is None:
         return len(buffer) + 1
     count, position = header
-    while header := _parse_header_at(buffer, position, 0x24):
+    while header := _parse_length_line_at(buffer, position, 0x24):
         count -= 1
         position = header[1] + header[0] + 2
         if position > len(buffer):
             break
-    return max(position + count * _EMPTY_ARG_BYTES, len(buffer) + 1)
+    return max(position + count * _EMPTY_ARG_ENCODED_SIZE, len(buffer) + 1)
 
 
-def _parse_header_at(buffer: bytes, position: int, type_byte: int) -> tuple[int, int] | None:
+def _parse_length_line_at(buffer: bytes, position: int, type_byte: int) -> tuple[int, int] | None:
     """Return the number in a line that starts with `type_byte`, and the end of that line."""
     if position >= len(buffer):
         return None
     if buffer[position] != type_byte:
         raise ValueError(position)
-    end = buffer.find(b"\r\n", position, position + _HEADER_MAX_BYTES)
+    end = buffer.find(b"\r\n", position, position + _LENGTH_LINE_MAX_BYTES)
     if end < 0:
-        if len(buffer) - position >= _HEADER_MAX_BYTES:
+        if len(buffer) - position >= _LENGTH_LINE_MAX_BYTES:
             raise ValueError(position)
         digits = buffer[position + 1 :].removesuffix(b"\r")
         if digits and not digits.isdigit():
@@ -308,6 +317,6 @@ def _parse_header_at(buffer: bytes, position: int, type_byte: int) -> tuple[int,
     if not digits.isdigit() or len(digits) > _NUMBER_MAX_DIGITS:
         raise ValueError(position)
     number = int(digits)
-    if number > _HEADER_NUMBER_MAX:
+    if number > _DECLARED_LENGTH_MAX:
         raise ValueError(position)
     return number, end + 2

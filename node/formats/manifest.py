@@ -33,100 +33,108 @@ class ManifestEntry:
 
     name: str
     sequence: int
-    kind: str
+    file_type: str
 
-    def line(self) -> str:
+    def format_line(self) -> str:
         """Format this entry as a manifest line."""
         is_plain = all(33 <= ord(letter) < 127 and letter not in "\"'\\" for letter in self.name)
         name = self.name if is_plain else quote_arg(self.name)
-        return f"file {name} seq {self.sequence} type {self.kind}\n"
+        return f"file {name} seq {self.sequence} type {self.file_type}\n"
 
 
 @define(eq=False)
 class Manifest:
     """The files of an AOF, in load order. `stem` is the value of `appendfilename`."""
 
-    stem: str
+    appendfilename: str
     base: ManifestEntry | None = None
-    increments: list[ManifestEntry] = field(factory=list)
-    history: list[ManifestEntry] = field(factory=list)
+    incremental_files: list[ManifestEntry] = field(factory=list)
+    history_files: list[ManifestEntry] = field(factory=list)
     base_sequence: int = 0
     increment_sequence: int = 0
     #: The cluster node that created the base. A base of commands can't name it, and the snapshot of
     #: a full sync names the primary.
-    node_id: bytes | None = None
+    base_creator_node_id: bytes | None = None
 
     @property
     def file_name(self) -> str:
         """The name of the manifest itself."""
-        return f"{self.stem}.manifest"
+        return f"{self.appendfilename}.manifest"
 
     @property
     def is_empty(self) -> bool:
         """Whether there are no files."""
-        return self.base is None and not self.increments
+        return self.base is None and not self.incremental_files
 
     @property
     def has_only_legacy_file(self) -> bool:
         """Whether the AOF consists only of a single file from before Redis 7."""
-        return self.base is not None and self.base.name == self.stem and not self.increments
+        return (
+            self.base is not None
+            and self.base.name == self.appendfilename
+            and not self.incremental_files
+        )
 
     def copy(self) -> "Manifest":
         """Return a copy that can be modified, and discarded if saving it fails."""
         return Manifest(
-            self.stem,
+            self.appendfilename,
             self.base,
-            list(self.increments),
-            list(self.history),
+            list(self.incremental_files),
+            list(self.history_files),
             self.base_sequence,
             self.increment_sequence,
-            self.node_id,
+            self.base_creator_node_id,
         )
 
     def files(self) -> list[ManifestEntry]:
         """Return all files to read, in order."""
-        return [*([self.base] if self.base is not None else []), *self.increments]
+        return [*([self.base] if self.base is not None else []), *self.incremental_files]
 
     def encode(self) -> bytes:
         """Serialize the manifest."""
-        lines = [*([self.base] if self.base else []), *self.history, *self.increments]
+        lines = [*([self.base] if self.base else []), *self.history_files, *self.incremental_files]
         comment = (
-            b"" if self.node_id is None else b"%b%b\n" % (_NODE_ID_COMMENT_PREFIX, self.node_id)
+            b""
+            if self.base_creator_node_id is None
+            else b"%b%b\n" % (_NODE_ID_COMMENT_PREFIX, self.base_creator_node_id)
         )
-        return encode_lossless("".join(each.line() for each in lines)) + comment
+        return encode_lossless("".join(each.format_line() for each in lines)) + comment
 
     # --- changes --------------------------------------------------------------------------------
 
     def add_base_file(self, is_snapshot: bool, node_id: bytes | None = None) -> str:
         """Add a new base file and return its name. The old base is marked as history."""
-        self.node_id = node_id
+        self.base_creator_node_id = node_id
         if self.base is not None:
-            self.history.insert(
+            self.history_files.insert(
                 0, ManifestEntry(self.base.name, self.base.sequence, HISTORY_FILE_TYPE)
             )
         self.base_sequence += 1
-        name = f"{self.stem}.{self.base_sequence}.base.{'rdb' if is_snapshot else 'aof'}"
+        name = f"{self.appendfilename}.{self.base_sequence}.base.{'rdb' if is_snapshot else 'aof'}"
         self.base = ManifestEntry(name, self.base_sequence, BASE_FILE_TYPE)
         return name
 
     def add_incremental_file(self) -> str:
         """Add a new incremental file and return its name."""
         self.increment_sequence += 1
-        name = f"{self.stem}.{self.increment_sequence}.incr.aof"
-        self.increments.append(ManifestEntry(name, self.increment_sequence, INCREMENTAL_FILE_TYPE))
+        name = f"{self.appendfilename}.{self.increment_sequence}.incr.aof"
+        self.incremental_files.append(
+            ManifestEntry(name, self.increment_sequence, INCREMENTAL_FILE_TYPE)
+        )
         return name
 
-    def retire_increments(self, keep: int) -> None:
+    def mark_increments_as_history(self, keep: int) -> None:
         """Mark all increments except for the last `keep` as history."""
-        count = max(0, len(self.increments) - keep)
-        for old in self.increments[:count]:
-            self.history.insert(0, ManifestEntry(old.name, old.sequence, HISTORY_FILE_TYPE))
-        del self.increments[:count]
+        count = max(0, len(self.incremental_files) - keep)
+        for old in self.incremental_files[:count]:
+            self.history_files.insert(0, ManifestEntry(old.name, old.sequence, HISTORY_FILE_TYPE))
+        del self.incremental_files[:count]
 
     def adopt_legacy_file(self) -> None:
         """Use a single-file AOF from before Redis 7 as the base, keeping its name."""
         self.base_sequence = 1
-        self.base = ManifestEntry(self.stem, 1, BASE_FILE_TYPE)
+        self.base = ManifestEntry(self.appendfilename, 1, BASE_FILE_TYPE)
 
 
 def decode_manifest_untrusted(
@@ -134,7 +142,7 @@ def decode_manifest_untrusted(
 ) -> Manifest:
     """Parse a manifest. Raise ManifestError if it is invalid.
 
-    `is_file_name` can reject further names that are dangerous on this operating system.
+    `is_valid_file_name` can reject further names that are dangerous on this operating system.
     """
     manifest = Manifest(stem)
     if not data:
@@ -144,7 +152,7 @@ def decode_manifest_untrusted(
         raise ManifestError("The AOF manifest file contains too long line")
     for number, line in enumerate(lines, 1):
         if line.startswith(_NODE_ID_COMMENT_PREFIX):
-            manifest.node_id = line.removeprefix(_NODE_ID_COMMENT_PREFIX)
+            manifest.base_creator_node_id = line.removeprefix(_NODE_ID_COMMENT_PREFIX)
         if line.startswith(b"#"):
             continue
         if len(line) > _LINE_MAX:
@@ -178,9 +186,9 @@ def _parse_line(
     elif kind == INCREMENTAL_FILE_TYPE:
         if sequence <= manifest.increment_sequence:
             raise ManifestError("Found a non-monotonic sequence number")
-        manifest.increments.append(entry)
+        manifest.incremental_files.append(entry)
         manifest.increment_sequence = sequence
     elif kind == HISTORY_FILE_TYPE:
-        manifest.history.append(entry)
+        manifest.history_files.append(entry)
     else:
         raise ManifestError("Unknown AOF file type")

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from ..core import HashValue, ListValue, SetValue, StreamValue, ZSetValue, field_batch
-from ..core.store.saving import Item, Texts
+from ..core.store.saving import LongStringEncoder, SnapshotItem
 from ..data.database import Database
 from ..data.keyspace import Keyspace
 from ..data.module_types import Value
@@ -30,58 +30,61 @@ _MAX_BUFFERED_COMMAND_BYTES: Final = 256 * 1024
 class CommandLayout:
     """The `Layout` of a file of commands. `preamble` comes before them, and `trailer` after."""
 
-    texts: Texts | None = None
+    string_encoding: LongStringEncoder | None = None
 
     def __init__(
         self, functions: Sequence[bytes] = (), preamble: bytes = b"", trailer: bytes = b""
     ) -> None:
         self._functions, self._preamble, self._trailer = functions, preamble, trailer
 
-    def needs_value_scan(self, database: Database) -> bool:
+    def version_depends_on_values(self, database: Database) -> bool:
         """Return False, because this format isn't versioned."""
         return False
 
-    def inspect_value(self, value: object) -> None:
+    def raise_version_for_value(self, value: object) -> None:
         """Do nothing, because this format isn't versioned."""
 
-    def signature(self) -> bytes:
+    def encode_signature(self) -> bytes:
         """Return the preamble."""
         return self._preamble
 
-    def head(self, databases: Sequence[Database]) -> bytes:
+    def encode_metadata_and_functions(self, databases: Sequence[Database]) -> bytes:
         """Encode the commands that recreate function libraries and extension metadata."""
         parts = [encode_command((b"FUNCTION", b"LOAD", code)) for code in self._functions]
         for database in databases:
-            if database.metadata:
-                parts.append(self.select(database.index))
-                parts += (encode_command(each.command) for each in database.metadata.values())
+            if database.extension_metadata:
+                parts.append(self.encode_select_db(database.index))
+                parts += (
+                    encode_command(each.recreate_command)
+                    for each in database.extension_metadata.values()
+                )
         return b"".join(parts)
 
-    def select(self, index: int) -> bytes:
+    def encode_select_db(self, index: int) -> bytes:
         """Encode a SELECT command."""
         return encode_command((b"SELECT", b"%d" % index))
 
-    def sizes(self, keys: int, volatile_keys: int) -> bytes:
+    def encode_size_hint(self, keys: int, volatile_keys: int) -> bytes:
         """Return nothing, because there is no command for size hints."""
         return b""
 
-    def encode_key_chunks(self, database: Database, item: Item) -> Iterator[bytes]:
+    def encode_key_chunks(self, database: Database, item: SnapshotItem) -> Iterator[bytes]:
         """Encode the commands that create a key."""
         key, value, expire_at_ms = item
         if isinstance(value, StreamValue | Value):
             yield from _encode_restore_chunks(key, value, expire_at_ms)
             return
         if isinstance(value, bytes | bytearray) and len(value) > CHUNK_BYTES:
-            yield from _encode_command_chunks((b"SET", key), len(value), chunks_of(value), ())
+            yield from _encode_with_chunked_arg((b"SET", key), len(value), chunks_of(value), ())
         else:
             yield from map(encode_command, commands_to_create_value(key, value))
         if expire_at_ms is not None:
             yield encode_command((b"PEXPIREAT", key, b"%d" % expire_at_ms))
 
-    def record_written(self, chunk: bytes) -> None:
+    def update_checksum(self, chunk: bytes) -> None:
         """Do nothing, because this format has no checksum."""
 
-    def end(self) -> bytes:
+    def encode_trailer(self) -> bytes:
         """Return the trailer."""
         return self._trailer
 
@@ -97,12 +100,12 @@ def _encode_restore_chunks(key: bytes, value: Any, expire_at_ms: int | None) -> 
             kept.append(chunk)
         yield b""
     payload = kept if size <= _MAX_BUFFERED_COMMAND_BYTES else encode_payload_chunks(value)
-    yield from _encode_command_chunks(
+    yield from _encode_with_chunked_arg(
         (b"RESTORE", key, b"%d" % (expire_at_ms or 0)), size, payload, (b"ABSTTL",)
     )
 
 
-def _encode_command_chunks(
+def _encode_with_chunked_arg(
     before: Sequence[bytes], size: int, chunks: Iterable[bytes], after: Sequence[bytes]
 ) -> Iterator[bytes]:
     """Encode a command with one argument of `size` bytes that is given in pieces."""

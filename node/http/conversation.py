@@ -17,11 +17,11 @@ import httptools
 from attrs import field, frozen
 
 #: The maximum size of a request head, and of any run of input without body data.
-HEAD_BYTES_MAX: Final = 32 * 1024
+REQUEST_HEAD_BYTES_MAX: Final = 32 * 1024
 #: Input is parsed in pieces, because parsed requests take far more memory than their bytes.
 _PARSE_CHUNK_BYTES: Final = 16 * 1024
 #: The headers that the API uses. All others are dropped.
-_USED_HEADERS: Final[Mapping[bytes, str]] = {
+_RECOGNIZED_HEADERS: Final[Mapping[bytes, str]] = {
     name.encode(): name
     for name in (
         *("accept", "authorization", "content-length", "content-type", "expect", "host"),
@@ -37,7 +37,7 @@ _MATCH_BODYLESS_REQUEST_LINE: Final = re.compile(
 ).fullmatch
 _MATCH_ABSOLUTE_TARGET: Final = re.compile(rb"(?i:https?)://([^/?#]+)(.*)", re.DOTALL).fullmatch
 _HEAD_END: Final = b"\r\n\r\n"
-_CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
+_CONTINUE_RESPONSE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 _INVALID_HTTP_HINT: Final = "send a valid HTTP/1.1 request"
 
 
@@ -101,9 +101,11 @@ class HttpRequestStream:
     """The requests on one connection, in order."""
 
     def __init__(self, body_bytes_max: int, unchecked_bytes_max: int | None = None) -> None:
-        """A body larger than `unchecked_bytes_max` is only read after a call to `admit`."""
+        """A body larger than `unchecked_bytes_max` is only read after a call to
+        `allow_large_body`.
+        """
         self._body_bytes_max = body_bytes_max
-        self._unchecked_bytes_max = unchecked_bytes_max or body_bytes_max
+        self._unadmitted_body_bytes_max = unchecked_bytes_max or body_bytes_max
         self._parser = httptools.HttpRequestParser(self)
         #: Input that has been received but not parsed yet.
         self._unparsed_chunks: deque[bytes] = deque()
@@ -113,21 +115,21 @@ class HttpRequestStream:
         #: Whether the next byte starts a new request.
         self._is_between_requests = True
         #: The raw and parsed headers of the last request, if it had no body and arrived on its own.
-        self._last_head: bytes | None = None
+        self._last_raw_headers: bytes | None = None
         self._last_headers: Mapping[str, str] = {}
         #: The number of bytes parsed since the last complete request or body data.
         self._bytes_without_progress = 0
-        self._has_progress = False
-        self._begin()
+        self._has_parse_progress = False
+        self._reset_for_next_request()
 
-    def _begin(self) -> None:
+    def _reset_for_next_request(self) -> None:
         self._target, self._version = b"", ""
         self._headers: dict[str, str] = {}
         self._is_in_body = self._expects_100_continue = False
         #: A list of chunks would take many times their size if they are tiny.
         self._body = bytearray()
         self._is_large_body_allowed = False
-        #: The headers of a request that is waiting for `admit`.
+        #: The headers of a request that is waiting for `allow_large_body`.
         self.unchecked_headers: Mapping[str, str] | None = None
 
     def close(self) -> None:
@@ -144,11 +146,11 @@ class HttpRequestStream:
             self._unparsed_chunks.append(data[start : start + _PARSE_CHUNK_BYTES])
 
     @property
-    def pending_bytes(self) -> int:
+    def incomplete_request_bytes(self) -> int:
         """The size of the input that is not part of a complete request yet."""
         return self.unparsed_bytes + len(self._body)
 
-    def admit(self) -> None:
+    def allow_large_body(self) -> None:
         """Allow the current request's large body to be read."""
         self._is_large_body_allowed, self.unchecked_headers = True, None
 
@@ -166,7 +168,7 @@ class HttpRequestStream:
             self.unparsed_bytes -= len(data)
             line, _, head = data.partition(b"\r\n")
             is_single_request, plain = self._is_between_requests, _MATCH_BODYLESS_REQUEST_LINE(line)
-            if is_single_request and plain is not None and head == self._last_head:
+            if is_single_request and plain is not None and head == self._last_raw_headers:
                 # Fast path: clients usually repeat the same headers, so only the request line
                 # changes.
                 method, target = plain.groups()
@@ -177,32 +179,32 @@ class HttpRequestStream:
                 and self._is_between_requests
                 and head.find(_HEAD_END) == len(head) - 4
             )
-            self._last_head = None
+            self._last_raw_headers = None
             if (
                 is_single_request
                 and plain is not None
                 and self._requests
                 and self._requests[0].keep_alive
             ):
-                self._last_head, self._last_headers = head, self._requests[0].headers
+                self._last_raw_headers, self._last_headers = head, self._requests[0].headers
         return self._requests.popleft()
 
     @property
-    def last_request_suffix(self) -> bytes | None:
+    def last_head_after_target(self) -> bytes | None:
         """The bytes after the last request's target, if it had no body and arrived on its own."""
-        if self._last_head is None or self._unparsed_chunks:
+        if self._last_raw_headers is None or self._unparsed_chunks:
             return None
-        return b" HTTP/1.1\r\n" + self._last_head
+        return b" HTTP/1.1\r\n" + self._last_raw_headers
 
     def interim_response(self) -> bytes:
         """Return the interim response if the client is waiting on `Expect: 100-continue`."""
         if not self._expects_100_continue:
             return b""
         self._expects_100_continue = False
-        return _CONTINUE
+        return _CONTINUE_RESPONSE
 
     def _parse(self, data: bytes) -> None:
-        self._has_progress = False
+        self._has_parse_progress = False
         try:
             while True:
                 try:
@@ -217,11 +219,13 @@ class HttpRequestStream:
                 cause = HttpError(400, f"this is not valid HTTP: {failure}", _INVALID_HTTP_HINT)
             self._failure = cause
         self._bytes_without_progress = (
-            0 if self._has_progress else self._bytes_without_progress + len(data)
+            0 if self._has_parse_progress else self._bytes_without_progress + len(data)
         )
-        if self._bytes_without_progress > HEAD_BYTES_MAX and self._failure is None:
+        if self._bytes_without_progress > REQUEST_HEAD_BYTES_MAX and self._failure is None:
             self._failure = HttpError(
-                431, f"the headers have more than {HEAD_BYTES_MAX} bytes", "send fewer headers"
+                431,
+                f"the headers have more than {REQUEST_HEAD_BYTES_MAX} bytes",
+                "send fewer headers",
             )
 
     # --- called by the parser ----------------------------------------------------------------
@@ -233,7 +237,7 @@ class HttpRequestStream:
         self._target += part
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        known = _USED_HEADERS.get(name.lower())
+        known = _RECOGNIZED_HEADERS.get(name.lower())
         if known is None or self._is_in_body:
             return
         text = value.decode("latin-1").strip()
@@ -257,9 +261,9 @@ class HttpRequestStream:
             headers["host"] = absolute[1].decode("latin-1")
             self._target = b"/" + absolute[2].removeprefix(b"/")
         if "content-length" in headers or "transfer-encoding" in headers:
-            self._expect_body(headers)
+            self._check_body_headers(headers)
 
-    def _expect_body(self, headers: Mapping[str, str]) -> None:
+    def _check_body_headers(self, headers: Mapping[str, str]) -> None:
         coding = headers.get("transfer-encoding")
         if coding is not None and (coding.lower() != "chunked" or self._version == "1.0"):
             raise HttpError(501, "this 'Transfer-Encoding' is not supported", "use 'chunked'")
@@ -268,17 +272,17 @@ class HttpRequestStream:
             raise HttpError(
                 400, "a request with a body cannot upgrade", "remove the 'Upgrade' header"
             )
-        self._check_length(int(headers.get("content-length", 0)))
+        self._check_body_length(int(headers.get("content-length", 0)))
         self._expects_100_continue = headers.get("expect", "").lower() == "100-continue"
 
     def on_body(self, part: bytes) -> None:
-        self._has_progress = True
+        self._has_parse_progress = True
         self._expects_100_continue = False
-        self._check_length(len(self._body) + len(part))
+        self._check_body_length(len(self._body) + len(part))
         self._body += part
 
     def on_message_complete(self) -> None:
-        self._has_progress = self._is_between_requests = True
+        self._has_parse_progress = self._is_between_requests = True
         parser = self._parser
         self._requests.append(
             Request(
@@ -289,14 +293,14 @@ class HttpRequestStream:
                 parser.should_keep_alive() and self._version == "1.1",
             )
         )
-        self._begin()
+        self._reset_for_next_request()
 
-    def _check_length(self, body_bytes: int) -> None:
+    def _check_body_length(self, body_bytes: int) -> None:
         if body_bytes > self._body_bytes_max:
             raise HttpError(
                 413,
                 f"the body has more than {self._body_bytes_max} bytes",
                 "send a smaller request",
             )
-        if body_bytes > self._unchecked_bytes_max and not self._is_large_body_allowed:
+        if body_bytes > self._unadmitted_body_bytes_max and not self._is_large_body_allowed:
             self.unchecked_headers = self._headers

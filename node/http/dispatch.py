@@ -12,14 +12,14 @@ from attrs import frozen
 
 from ...slots.address import Address
 from ..client.channel import Command, Reply
-from ..client.exchange import parse_redirect
+from ..client.cluster_request import parse_redirect
 from .conversation import HttpError, Response
-from .requests import NodeOperation
-from .responses import build_response, commands_for
+from .requests import CommandBackedOperation
+from .responses import build_response, commands_for_operation
 
 #: One redirect is enough, unless slots are being migrated.
 _REDIRECTS_MAX: Final = 5
-_GROUPS_PER_BATCH: Final = 50
+_COMMAND_GROUPS_PER_BATCH: Final = 50
 _REPLY_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
@@ -43,15 +43,15 @@ class CommandBatch:
 
     target: TargetNode
     commands: Sequence[Command]
-    groups: Sequence[int]
+    group_indexes: Sequence[int]
 
 
 class HttpDispatch:
     """Executes one operation, following redirects."""
 
-    def __init__(self, operation: NodeOperation) -> None:
+    def __init__(self, operation: CommandBackedOperation) -> None:
         self._operation = operation
-        self._command_groups = commands_for(operation)
+        self._command_groups = commands_for_operation(operation)
         self._replies_by_group: list[Sequence[Reply]] = [()] * len(self._command_groups)
         self._pending_groups: dict[TargetNode, Sequence[int]] = {
             _LOCAL_NODE: range(len(self._command_groups))
@@ -66,17 +66,17 @@ class HttpDispatch:
         if not self._pending_groups:
             return None
         target, waiting = self._pending_groups.popitem()
-        groups = waiting[:_GROUPS_PER_BATCH]
+        groups = waiting[:_COMMAND_GROUPS_PER_BATCH]
         if len(groups) < len(waiting):
-            self._pending_groups[target] = waiting[_GROUPS_PER_BATCH:]
+            self._pending_groups[target] = waiting[_COMMAND_GROUPS_PER_BATCH:]
         if len(self._command_groups) > 1:
-            self._check_size()
+            self._check_total_reply_size()
         commands = [command for group in groups for command in self._command_groups[group]]
         if target.is_asking:
             commands = [each for command in commands for each in (("ASKING",), command)]
         return CommandBatch(target, commands, groups)
 
-    def _check_size(self) -> None:
+    def _check_total_reply_size(self) -> None:
         size = sum(
             len(each) for answer in self._replies_by_group for each in answer if type(each) is bytes
         )
@@ -85,16 +85,16 @@ class HttpDispatch:
                 400, f"the values have more than {_REPLY_BYTES_MAX} bytes", "request fewer keys"
             )
 
-    def answered(self, message: CommandBatch, replies: Sequence[Reply]) -> None:
+    def on_batch_replies(self, batch: CommandBatch, replies: Sequence[Reply]) -> None:
         """Process the replies to a message."""
-        if message.target.is_asking:
+        if batch.target.is_asking:
             replies = replies[1::2]
         start = 0
-        for group in message.groups:
+        for group in batch.group_indexes:
             end = start + len(self._command_groups[group])
             answer = self._replies_by_group[group] = replies[start:end]
             start = end
-            target = _maybe_redirect_target(answer, message.target)
+            target = _maybe_redirect_target(answer, batch.target)
             if target is not None and self._redirect_counts[group] < _REDIRECTS_MAX:
                 self._redirect_counts[group] += 1
                 self._pending_groups[target] = [*self._pending_groups.get(target, ()), group]

@@ -14,7 +14,7 @@ def unhealthy_reason(
 ) -> str | None:
     """Return the reason why a node can't serve requests, or None if it can.
 
-    `is_stale` means that a replica has lost its primary and must not serve stale data.
+    `close_if_stale` means that a replica has lost its primary and must not serve stale data.
     """
     if is_loading:
         return LOADING_REASON
@@ -41,14 +41,14 @@ def collect_readiness_state(
     )
     if cluster is None:
         return found
-    state, shard, planning = cluster.core.state, cluster.shard, cluster.planning
+    state, shard, planning = cluster.core.state, cluster.durable_shard, cluster.planning
     primary = state.primary_of(state.myself) or state.myself
     phase = state.availability.phase if primary is state.myself else Phase.SERVING
     return found._replace(
         is_idle_spare=planning is not None and planning.is_idle_spare,
-        is_replica_missing=planning is not None and planning.is_replica_missing,
+        is_shard_missing_replica=planning is not None and planning.is_replica_missing,
         is_degraded=planning is not None and planning.is_degraded,
-        split=None if planning is None else planning.split_cluster_evidence(),
+        split_cluster_evidence=None if planning is None else planning.split_cluster_evidence(),
         awaits_restore=planning is not None and planning.awaits_restore,
         has_slots=bool(primary.slot_mask),
         may_be_missing_data=phase is not Phase.SERVING and state.availability.must_compare_data,

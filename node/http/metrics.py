@@ -8,9 +8,9 @@ from typing import Final
 
 METRICS_CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
-_PREFIX: Final = "redis_"
+_METRIC_NAME_PREFIX: Final = "redis_"
 #: Numeric values for the states that INFO reports as strings.
-_STATUS_VALUES: Final[Mapping[str, str]] = {
+_METRIC_VALUE_BY_STATUS: Final[Mapping[str, str]] = {
     "ok": "1",
     "up": "1",
     "err": "0",
@@ -204,7 +204,7 @@ class MetricsPage:
         shown = ",".join(f'{label}="{_escape_label_value(text)}"' for label, text in labels.items())
         self._lines[name].append(f"{name}{{{shown}}} {value}" if shown else f"{name} {value}")
 
-    def add_subfields(
+    def add_subfield_samples(
         self, known: Mapping[str, tuple[str, str, int]], parts: Mapping[str, str], **labels: str
     ) -> None:
         """Add a sample for each known part of a field."""
@@ -213,7 +213,7 @@ class MetricsPage:
                 value = parts[part] if unit == 1 else f"{int(parts[part]) / unit:.9g}"
                 self.add(name, doc, value, **labels)
 
-    def text(self) -> str:
+    def render(self) -> str:
         """Render the page."""
         return "".join(f"{line}\n" for lines in self._lines.values() for line in lines)
 
@@ -221,7 +221,7 @@ class MetricsPage:
 def render_metrics(info: str) -> str:
     """Render a node's metrics from its reply to INFO ALL."""
     fields = dict(_parse_info_fields(info))
-    page = MetricsPage(_PREFIX)
+    page = MetricsPage(_METRIC_NAME_PREFIX)
     page.add("up", "Whether the node is responding", "1")
     page.add(
         "instance_info",
@@ -231,13 +231,13 @@ def render_metrics(info: str) -> str:
     )
     for name, value in fields.items():
         if (known := _GAUGES.get(name) or _COUNTERS.get(name)) is not None:
-            page.add(*known, _STATUS_VALUES.get(value, value))
+            page.add(*known, _METRIC_VALUE_BY_STATUS.get(value, value))
         elif name.startswith("cmdstat_"):
-            page.add_subfields(
+            page.add_subfield_samples(
                 _COMMAND_METRICS, _parse_subfields(value), cmd=name.removeprefix("cmdstat_")
             )
         elif name.startswith("chore_"):
-            page.add_subfields(
+            page.add_subfield_samples(
                 _CHORE_METRICS, _parse_subfields(value), chore=name.removeprefix("chore_")
             )
         elif name == "miss_ratio_curve":
@@ -254,33 +254,33 @@ def render_metrics(info: str) -> str:
                 "errors_total", "Error replies by code", _parse_subfields(value)["count"], err=code
             )
         elif name.startswith("db") and name[2:].isdigit():
-            page.add_subfields(_DATABASE_METRICS, _parse_subfields(value), db=name)
+            page.add_subfield_samples(_DATABASE_METRICS, _parse_subfields(value), db=name)
         elif name.startswith("index") and name[5:].isdigit():
             parts = _parse_subfields(value)
-            page.add_subfields(
+            page.add_subfield_samples(
                 _INDEX_METRICS, parts, index_name=parts["name"], db=f"db{parts['db']}"
             )
         elif name.startswith("slave") and name[5:].isdigit():
             parts = _parse_subfields(value)
             labels = {f"slave_{part}": parts[part] for part in ("ip", "port", "state")}
-            page.add_subfields(_REPLICA_METRICS, parts, **labels)
+            page.add_subfield_samples(_REPLICA_METRICS, parts, **labels)
     _add_credential_metrics(page, fields)
     if "master_link_status" in fields:
         page.add(
             "master_link_up",
             "Whether the replica is connected to its primary",
-            _STATUS_VALUES[fields["master_link_status"]],
+            _METRIC_VALUE_BY_STATUS[fields["master_link_status"]],
             master_host=fields["master_host"],
             master_port=fields["master_port"],
         )
-    return page.text()
+    return page.render()
 
 
 def _add_credential_metrics(page: MetricsPage, fields: Mapping[str, str]) -> None:
     """Add the outcome of reloads, and the expiry of the certificates that are in use."""
     for name, value in fields.items():
         if name.startswith("credentials_"):
-            page.add_subfields(
+            page.add_subfield_samples(
                 _CREDENTIAL_METRICS, _parse_subfields(value), kind=name.removeprefix("credentials_")
             )
     for name in ("server", "client", "ca"):

@@ -36,11 +36,11 @@ _MATCH_ETAG: Final = re.compile(r'(?:W/)?"([0-9a-f]{16})"').fullmatch
 
 @frozen
 class Get:
-    """Read a value. `known_etags` are the ETags from `If-None-Match`."""
+    """Read a value. `if_none_match_etags` are the ETags from `If-None-Match`."""
 
     key: bytes
-    is_raw: bool = False
-    known_etags: frozenset[str] = frozenset()
+    wants_raw_value: bool = False
+    if_none_match_etags: frozenset[str] = frozenset()
 
 
 @frozen
@@ -51,7 +51,7 @@ class Put:
     value: bytes
     ttl_seconds: int | None = None
     #: The SET options that implement `If-Match` or `If-None-Match`.
-    condition: tuple[str, ...] = ()
+    conditional_set_options: tuple[str, ...] = ()
 
 
 @frozen
@@ -59,7 +59,7 @@ class Delete:
     """Delete a value. If `version` is set, the value must match it; `*` matches any value."""
 
     key: bytes
-    version: str | None = None
+    if_match_version: str | None = None
 
 
 @frozen
@@ -70,20 +70,20 @@ class BatchGet:
 
 
 @frozen
-class Metrics:
+class MetricsRequest:
     """Report the metrics of the node."""
 
 
 @frozen
-class Health:
+class HealthRequest:
     """Report whether the node is healthy, ready or alive, depending on `path`."""
 
     path: str = "/health"
 
 
 #: Operations that are executed as commands.
-NodeOperation = Get | Put | Delete | BatchGet | Metrics
-Operation = NodeOperation | Health
+CommandBackedOperation = Get | Put | Delete | BatchGet | MetricsRequest
+Operation = CommandBackedOperation | HealthRequest
 
 
 @frozen
@@ -95,8 +95,8 @@ class ClientHeaders:
     #: The name and password of an ACL user.
     credentials: tuple[bytes, bytes] | None = None
     #: Whether the client wants raw values instead of JSON, and the ETags that it already has.
-    is_raw: bool = False
-    known_etags: frozenset[str] = frozenset()
+    wants_raw_value: bool = False
+    if_none_match_etags: frozenset[str] = frozenset()
 
 
 def parse_client_headers_untrusted(headers: Mapping[str, str]) -> ClientHeaders:
@@ -155,7 +155,7 @@ def parse_request_untrusted(request: Request, caller: ClientHeaders) -> Operatio
         return _parse_monitoring_request(method, path)
     if method == "POST" and path == "/cache/batch":
         return _parse_batch(request)
-    _check_method(method, "GET", "PUT", "DELETE")
+    _check_http_method(method, "GET", "PUT", "DELETE")
     key = _checked_key(unquote_to_bytes(path[len(_CACHE_PATH) :]))
     if method == "PUT":
         return _parse_put(key, query, request)
@@ -163,21 +163,21 @@ def parse_request_untrusted(request: Request, caller: ClientHeaders) -> Operatio
         if "if-none-match" in request.headers:
             raise HttpError(400, "DELETE does not support 'If-None-Match'", "use 'If-Match'")
         return Delete(key, _parse_precondition_version(request, "if-match"))
-    return Get(key, caller.is_raw, caller.known_etags)
+    return Get(key, caller.wants_raw_value, caller.if_none_match_etags)
 
 
-def _parse_monitoring_request(method: str, path: str) -> Metrics | Health:
+def _parse_monitoring_request(method: str, path: str) -> MetricsRequest | HealthRequest:
     if path not in ("/metrics", "/health", "/ready", "/live"):
         raise HttpError(
             404,
             "there is nothing at this path",
             "use /cache/KEY, /cache/batch, /metrics, /health, /ready or /live",
         )
-    _check_method(method, "GET")
-    return Metrics() if path == "/metrics" else Health(path)
+    _check_http_method(method, "GET")
+    return MetricsRequest() if path == "/metrics" else HealthRequest(path)
 
 
-def _check_method(method: str, *allowed: str) -> None:
+def _check_http_method(method: str, *allowed: str) -> None:
     if method not in allowed:
         names = ", ".join(allowed)
         raise HttpError(

@@ -28,7 +28,7 @@ _JSON_HEADERS: Final = _headers_for("application/json")
 _RAW_HEADERS: Final = _headers_for(requests.RAW_CONTENT_TYPE)
 _METRICS_HEADERS: Final = _headers_for(METRICS_CONTENT_TYPE)
 _CACHE_MISS_HEADER: Final = encode_headers(("Cache-Status", "Clustrio; detail=miss"))
-_TRY_LATER: Final = (503, "try again later; see GET /health for details")
+_TRY_LATER_STATUS_AND_HINT: Final = (503, "try again later; see GET /health for details")
 #: Maps the prefix of an error reply to an HTTP status and a suggested fix.
 _STATUS_AND_HINT_BY_ERROR: Final[Mapping[str, tuple[int, str]]] = {
     **dict.fromkeys(
@@ -47,7 +47,7 @@ _STATUS_AND_HINT_BY_ERROR: Final[Mapping[str, tuple[int, str]]] = {
             *("ASK", "BUSY", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "MISCONF", "MOVED"),
             *("NOREPLICAS", "TRYAGAIN", "ERR max number of clients reached"),
         ),
-        _TRY_LATER,
+        _TRY_LATER_STATUS_AND_HINT,
     ),
     **dict.fromkeys(
         ("ERR syntax error", "ERR unknown command"),
@@ -56,13 +56,13 @@ _STATUS_AND_HINT_BY_ERROR: Final[Mapping[str, tuple[int, str]]] = {
 }
 
 
-def commands_for(operation: requests.NodeOperation) -> list[list[Command]]:
+def commands_for_operation(operation: requests.CommandBackedOperation) -> list[list[Command]]:
     """Return the commands for an operation, in one group per key."""
     match operation:
         case requests.Get(key):
-            return [get_with_ttl_commands(key)]
+            return [value_and_ttl_commands(key)]
         case requests.BatchGet(keys):
-            return [get_with_ttl_commands(key) for key in keys]
+            return [value_and_ttl_commands(key) for key in keys]
         case requests.Put(key, value, ttl, condition):
             ttl_options = () if ttl is None else ("EX", ttl)
             return [[("EXISTS", key), ("SET", key, value, *ttl_options, *condition)]]
@@ -71,21 +71,21 @@ def commands_for(operation: requests.NodeOperation) -> list[list[Command]]:
             if version is None or version == "*":
                 return [[("DEL", key)]]
             return [[("DELEX", key, "IFDEQ", version)]]
-        case requests.Metrics():
+        case requests.MetricsRequest():
             return [[("INFO", "ALL")]]
 
 
-def get_with_ttl_commands(key: bytes) -> list[Command]:
+def value_and_ttl_commands(key: bytes) -> list[Command]:
     """Return the commands that read a value and its TTL."""
     return [("GET", key), ("PTTL", key)]
 
 
 def build_response(
-    operation: requests.NodeOperation, answers: Sequence[Sequence[Reply]]
+    operation: requests.CommandBackedOperation, answers: Sequence[Sequence[Reply]]
 ) -> Response:
     """Build the response from each group's replies. Raise HttpError on failure."""
     for replies in answers:
-        _check_replies(replies)
+        _raise_on_error_reply(replies)
     match operation:
         case requests.Get():
             return build_get_response(operation, *answers[0])
@@ -103,17 +103,17 @@ def build_response(
             return json_response(200, body)
         case requests.Delete():
             existed = bool(answers[0][0])
-            if operation.version is not None and not existed:
+            if operation.if_match_version is not None and not existed:
                 raise requests.precondition_failed_error()
             return json_response(200, {"existed": existed})
-        case requests.Metrics():
+        case requests.MetricsRequest():
             info = answers[0][0]
             assert isinstance(info, bytes)
             text = render_metrics(info.decode(errors="replace"))
             return Response(200, _METRICS_HEADERS, text.encode())
 
 
-def _check_replies(replies: Sequence[Reply]) -> None:
+def _raise_on_error_reply(replies: Sequence[Reply]) -> None:
     for reply in replies:
         if isinstance(reply, hiredis.ReplyError):
             raise http_error_from_reply(str(reply))
@@ -128,7 +128,7 @@ def http_error_from_reply(text: str) -> HttpError:
 
 
 def are_successful_get_replies(replies: Sequence[Reply]) -> bool:
-    """Return whether these are the complete replies to `get_with_ttl_commands`, without errors."""
+    """Return whether these are the complete replies to `value_and_ttl_commands`, without errors."""
     return len(replies) == 2 and not (
         isinstance(replies[0], hiredis.ReplyError) or isinstance(replies[1], hiredis.ReplyError)
     )
@@ -137,20 +137,24 @@ def are_successful_get_replies(replies: Sequence[Reply]) -> bool:
 def build_get_response(
     operation: requests.Get | requests.ClientHeaders, value: Reply, ttl_ms: Reply
 ) -> Response:
-    """Build the response to a read from the replies to `get_with_ttl_commands`."""
+    """Build the response to a read from the replies to `value_and_ttl_commands`."""
     if not isinstance(value, bytes):
         miss = f"{{{_format_json_fields(None, None)}}}\n".encode()
-        return Response(404 if operation.is_raw else 200, _JSON_HEADERS + _CACHE_MISS_HEADER, miss)
+        return Response(
+            404 if operation.wants_raw_value else 200, _JSON_HEADERS + _CACHE_MISS_HEADER, miss
+        )
     ttl, tag = _ttl_seconds(ttl_ms), f'"{xxh3_64_hexdigest(value)}"'
     more_headers = (
         f"Cache-Status: Clustrio; hit{'' if ttl is None else f'; ttl={ttl}'}\r\n"
         # The ETag of JSON is weak, because the TTL in the body changes while the value doesn't.
-        f"ETag: {'' if operation.is_raw else 'W/'}{tag}\r\n"
+        f"ETag: {'' if operation.wants_raw_value else 'W/'}{tag}\r\n"
         "Vary: Accept\r\n"
     ).encode()
-    if operation.known_etags and (tag in operation.known_etags or "*" in operation.known_etags):
+    if operation.if_none_match_etags and (
+        tag in operation.if_none_match_etags or "*" in operation.if_none_match_etags
+    ):
         return Response(304, _RAW_HEADERS + more_headers, b"")
-    if operation.is_raw:
+    if operation.wants_raw_value:
         return Response(200, _RAW_HEADERS + more_headers, value)
     body = f"{{{_format_json_fields(value, ttl_ms)}}}\n".encode()
     return Response(200, _JSON_HEADERS + more_headers, body)

@@ -11,11 +11,11 @@ def check_can_start_migration(cluster: Cluster, config: Config) -> None:
     """Raise CommandError if this node can neither export nor import slots."""
     if cluster.my_primary_id is not None:
         raise CommandError(b"ERR Slot migration can only be used on primary nodes.")
-    if cluster.shard.is_enabled and not config.cluster_durable:
+    if cluster.durable_shard.is_durable_mode_on and not config.cluster_durable:
         raise CommandError(b"ERR Durable mode is being disabled on this node's shard")
-    if cluster.view.table.importing:
+    if cluster.routing_state.table.importing:
         raise CommandError(b"ERR Slots are being manually imported")
-    if cluster.view.table.migrating:
+    if cluster.routing_state.table.migrating:
         raise CommandError(b"ERR Slots are being manually migrated")
 
 
@@ -25,8 +25,10 @@ def migration_unavailable_reason(cluster: Cluster) -> str | None:
     For example, a primary that has just restarted may have older data than its replica. In a
     durable shard, the log decides instead.
     """
-    reason = None if cluster.shard.is_enabled else check_is_serving(cluster.core.state)
-    return None if reason is None else reason.text
+    reason = (
+        None if cluster.durable_shard.is_durable_mode_on else check_is_serving(cluster.core.state)
+    )
+    return None if reason is None else reason.error_message
 
 
 def try_again_error(reason: str) -> CommandError:
@@ -42,13 +44,13 @@ def check_importable(cluster: Cluster, job: SlotMigrationJob) -> None:
     if (reason := migration_unavailable_reason(cluster)) is not None:
         raise try_again_error(reason)
     disagreement = CommandError(b"ERR Target node does not agree about current slot ownership")
-    if any(cluster.view.table.owner(slot) != job.source_id for slot in job.slots):
+    if any(cluster.routing_state.table.owner(slot) != job.source_id for slot in job.slots):
         raise disagreement
-    shard = cluster.shard
-    if not shard.is_enabled:
+    shard = cluster.durable_shard
+    if not shard.is_durable_mode_on:
         return
     cluster.shard_members.create_shard_if_ready(is_requested=True)
-    if not (shard.config and shard.may_serve()):
+    if not (shard.latest_shard_record and shard.may_serve()):
         raise CommandError(b"ERR The durable shard of the target has no majority")
-    if shard.config.retained_slots & slot_ranges_to_bitmask(job.ranges):
+    if shard.latest_shard_record.slots_with_retained_keys & slot_ranges_to_bitmask(job.ranges):
         raise disagreement

@@ -34,17 +34,17 @@ from .checks import check_can_start_migration, check_importable, try_again_error
 from .exports import SlotExport
 from .imports import SlotImport
 from .jobs import JobLog, JobState, MigrationDirection, SlotMigrationJob
-from .valkey import ValkeySource
+from .valkey import ValkeyImportHandler
 
 _MAX_FINISHED_JOBS: Final = 1000
 #: A source that has been silent for this long is considered lost.
 _SOURCE_TIMEOUT_MS: Final = 60_000
 FLUSHED_MESSAGE: Final = "Data was flushed"
-MOVED_AWAY_MESSAGE: Final = "Slots are no longer owned by source node"
+SLOTS_NO_LONGER_OWNED_MESSAGE: Final = "Slots are no longer owned by source node"
 DEMOTED_MESSAGE: Final = "The node is no longer a primary"
 WRITES_PAUSED_MESSAGE: Final = "Slots cannot change their owner while writes are paused"
 CANCELLED_MESSAGE: Final = "Cancelled by an operator"
-_UNCONFIRMED_MESSAGE: Final = (
+_HANDOVER_UNCONFIRMED_MESSAGE: Final = (
     "The target did not confirm that it took over the slots, so they stay on this node"
 )
 _AOF_FAILURE_MESSAGE: Final = "The target cannot write its AOF; see its log"
@@ -55,13 +55,13 @@ class JobEndedError(Exception):
     """The job has already ended for another reason."""
 
 
-class ImportLink(ClientFeature):
+class ImportSessionFeature(ClientFeature):
     """Ties an import job to its session, so that the job fails if the session ends."""
 
     # Otherwise, a slot with one large key could never be moved.
-    prevents_eviction = True
+    prevents_client_eviction = True
 
-    def __init__(self, migration: "SlotMigration", job: SlotMigrationJob) -> None:
+    def __init__(self, migration: "SlotMigrationCoordinator", job: SlotMigrationJob) -> None:
         self._migration = migration
         self.job = job
 
@@ -79,17 +79,17 @@ class ImportLink(ClientFeature):
 class _ImportThrottleWait(Wait):
     """Delays the next request of an import's source."""
 
-    input_max_bytes = ChoreWait.input_max_bytes
+    buffered_input_max_bytes = ChoreWait.buffered_input_max_bytes
 
 
 class SlotTransport(Protocol):
     """The runtime interface for running migration jobs."""
 
-    def begin(self, job: SlotMigrationJob) -> None:
+    def start_offset(self, job: SlotMigrationJob) -> None:
         """Start an export, or ask the source of an import to start one."""
 
 
-class SlotMigration:
+class SlotMigrationCoordinator:
     """Coordinates the slot migrations of one node."""
 
     def __init__(
@@ -108,10 +108,10 @@ class SlotMigration:
         self._gate = gate
         self._holds = holds
         self._eviction = eviction
-        self._maintenance = maintenance
+        self._maintenance_notifier = maintenance
         self._persistence = persistence
         self._cluster = cluster
-        self.log = JobLog(_MAX_FINISHED_JOBS)
+        self.job_log = JobLog(_MAX_FINISHED_JOBS)
         #: None until a runtime is attached.
         self._transport: SlotTransport | None = None
         self._exports: dict[SlotMigrationJob, SlotExport] = {}
@@ -119,35 +119,38 @@ class SlotMigration:
         #: The connection from the source of each import.
         self._source_sessions: dict[SlotMigrationJob, Session] = {}
         #: Sources that send commands instead of chunks.
-        self._valkey_sources: dict[SlotMigrationJob, ValkeySource] = {}
+        self._valkey_sources: dict[SlotMigrationJob, ValkeyImportHandler] = {}
         #: The job whose slots are being reassigned by the current call.
         self._reassigning_job: SlotMigrationJob | None = None
 
-    def connect(self, transport: SlotTransport) -> None:
+    def set_transport(self, transport: SlotTransport) -> None:
         """Attach the runtime."""
         self._transport = transport
 
     def _run_cluster_command(self, request: commands.Request) -> commands.CommandResult:
-        return self._cluster.command(request)
+        return self._cluster.run_command(request)
 
     # --- requests from operators ------------------------------------------------------------------
 
     def check_exportable(self) -> None:
         """Raise CommandError if this node cannot export slots."""
         check_can_start_migration(self._cluster, self._context.config)
-        if self._cluster.shard.is_enabled and not self._cluster.shard.may_serve():
+        if (
+            self._cluster.durable_shard.is_durable_mode_on
+            and not self._cluster.durable_shard.may_serve()
+        ):
             raise CommandError(b"ERR The durable shard of this node has no majority")
 
     @property
     def is_migrating(self) -> bool:
         """Whether any slots are being migrated to or from this node."""
-        return any(not job.has_ended for job in self.log.jobs)
+        return any(not job.has_ended for job in self.job_log.jobs)
 
     def new_job_name(self) -> str:
         """Return a random name for a job or a task."""
         return f"{self._context.rng.getrandbits(160):040x}"
 
-    def start(self, moves: Sequence[tuple[Sequence[tuple[int, int]], str]]) -> None:
+    def start_exports(self, moves: Sequence[tuple[Sequence[tuple[int, int]], str]]) -> None:
         """Start an export for each (ranges, target ID) pair. The caller must validate them."""
         for ranges, target_id in moves:
             self.start_export(ranges, target_id, self.new_job_name())
@@ -157,17 +160,17 @@ class SlotMigration:
     ) -> SlotMigrationJob:
         """Start sending slots to the target. The caller must validate them."""
         assert self._transport is not None
-        my_id, now_ms = self._cluster.view.my_id, self._context.clock.steady_ms
+        my_id, now_ms = self._cluster.routing_state.my_id, self._context.clock.unfrozen_now_ms
         job = SlotMigrationJob(
             name, MigrationDirection.EXPORT, ranges, my_id, target_id, now_ms, JobState.CONNECTING
         )
         job.task_id = task_id
-        self.log.add(job)
+        self.job_log.add(job)
         self._context.log.notice(
             f"Slot migration {job.name} of {job.ranges_text} to {target_id} started"
         )
-        self._maintenance.announce_migrating(job.slots)
-        self._transport.begin(job)
+        self._maintenance_notifier.announce_migrating(job.slots)
+        self._transport.start_offset(job)
         return job
 
     def request_import(
@@ -175,27 +178,31 @@ class SlotMigration:
     ) -> SlotMigrationJob:
         """Ask the source to send slots to this node. The caller must validate them."""
         assert self._transport is not None
-        job = self._new_import(self.new_job_name(), source_id, ranges)
+        job = self._new_import_job(self.new_job_name(), source_id, ranges)
         job.task_id = task_id
-        self.log.add(job)
-        self._transport.begin(job)
+        self.job_log.add(job)
+        self._transport.start_offset(job)
         return job
 
-    def _new_import(
+    def _new_import_job(
         self, name: str, source_id: str, ranges: Sequence[tuple[int, int]]
     ) -> SlotMigrationJob:
-        my_id, now_ms = self._cluster.view.my_id, self._context.clock.steady_ms
+        my_id, now_ms = self._cluster.routing_state.my_id, self._context.clock.unfrozen_now_ms
         return SlotMigrationJob(
             name, MigrationDirection.IMPORT, ranges, source_id, my_id, now_ms, JobState.REQUESTED
         )
 
-    def exported_slots(self) -> set[int]:
+    def slots_being_exported(self) -> set[int]:
         """Return the slots that are being exported."""
-        return {slot for job in self.log.active(MigrationDirection.EXPORT) for slot in job.slots}
+        return {
+            slot
+            for job in self.job_log.active_jobs(MigrationDirection.EXPORT)
+            for slot in job.slots
+        }
 
-    def cancel_all(self) -> bool:
+    def cancel_all_exports(self) -> bool:
         """Cancel all exports that can still be canceled. Return False if there are no exports."""
-        jobs = self.log.active(MigrationDirection.EXPORT)
+        jobs = self.job_log.active_jobs(MigrationDirection.EXPORT)
         for job in jobs:
             self.cancel(job, CANCELLED_MESSAGE)
         return bool(jobs)
@@ -218,30 +225,30 @@ class SlotMigration:
         if not self.is_migrating:
             return
         moved = set(slots)
-        for job in self.log.jobs:
+        for job in self.job_log.jobs:
             if job.has_ended or job is self._reassigning_job or moved.isdisjoint(job.slots):
                 continue
-            if job.operation is MigrationDirection.IMPORT:
+            if job.direction is MigrationDirection.IMPORT:
                 if owner_id != job.source_id:
-                    self.fail(job, MOVED_AWAY_MESSAGE)
+                    self.fail(job, SLOTS_NO_LONGER_OWNED_MESSAGE)
             elif job.state is JobState.GRANTED and job.target_shard_id:
                 # The job only ends with a shard record, but clients can be resumed now.
-                self.release(job)
-                self._cluster.shard.request_tick()
+                self.release_export(job)
+                self._cluster.durable_shard.request_tick()
             elif job.state is JobState.GRANTED and owner_id == job.target_id:
                 self._end_job(job, JobState.SUCCESS, "")
             elif owner_id != job.source_id:
-                self._end_job(job, JobState.FAILED, MOVED_AWAY_MESSAGE)
+                self._end_job(job, JobState.FAILED, SLOTS_NO_LONGER_OWNED_MESSAGE)
 
     def on_demoted(self) -> None:
         """Fail all active jobs, because this node has become a replica."""
-        for job in self.log.jobs:
+        for job in self.job_log.jobs:
             if not job.has_ended and job is not self._reassigning_job:
                 self._end_job(job, JobState.FAILED, DEMOTED_MESSAGE)
 
     def on_tick(self) -> None:
         """Fail imports whose source has timed out, or whose keys can't be written to the AOF."""
-        now_ms = self._context.clock.steady_ms
+        now_ms = self._context.clock.unfrozen_now_ms
         for job in [*self._imports]:
             # Count any input as activity, because a large value can take longer than the timeout to
             # arrive.
@@ -261,24 +268,24 @@ class SlotMigration:
     def _end_job(self, job: SlotMigrationJob, state: JobState, message: str) -> None:
         if job.has_ended:
             return
-        self.advance_job(job, state)
+        self.set_active_job_state(job, state)
         job.message = message
         job.unacknowledged_bytes = 0
-        if job.operation is MigrationDirection.EXPORT:
-            self.release(job)
+        if job.direction is MigrationDirection.EXPORT:
+            self.release_export(job)
         else:
             self._valkey_sources.pop(job, None)
             staged = self._imports.pop(job, None)
             self._source_sessions.pop(job, None)
             if staged is not None:
-                staged.drop(self._cluster.trimmer)
+                staged.discard_staged_keys(self._cluster.trimmer)
         text = f"Slot migration {job.name} of {job.ranges_text}: {state.value}. {message}"
         (self._context.log.notice if state is JobState.SUCCESS else self._context.log.warning)(
             text.strip()
         )
-        job.stop()
+        job.stop_callback()
 
-    def advance_job(self, job: SlotMigrationJob, state: JobState) -> None:
+    def set_active_job_state(self, job: SlotMigrationJob, state: JobState) -> None:
         """Set the state of a job. Raise JobEndedError if it has already ended."""
         if job.has_ended:
             raise JobEndedError
@@ -286,7 +293,7 @@ class SlotMigration:
 
     def _set_state(self, job: SlotMigrationJob, state: JobState) -> None:
         job.previous_state, job.state = job.state, state
-        job.updated_ms = self._context.clock.steady_ms
+        job.updated_ms = self._context.clock.unfrozen_now_ms
         self._context.observers.notify(MigrationStepped(state.value, job.source_id, job.target_id))
 
     def reserve_epoch(self, job: SlotMigrationJob) -> str | None:
@@ -294,15 +301,17 @@ class SlotMigration:
 
         Until then, return the reason for the delay.
         """
-        answer: commands.CommandResult = commands.Done(job.epoch)
-        if not job.epoch:
+        answer: commands.CommandResult = commands.Done(job.handover_epoch)
+        if not job.handover_epoch:
             answer = self._run_cluster_command(commands.ProposeEpoch())
         if not isinstance(answer, commands.Refused):
-            job.epoch = self._int_result_or_raise(answer)
-            answer = self._run_cluster_command(commands.ReserveEpoch(job.epoch, job.source_id))
+            job.handover_epoch = self._int_result_or_raise(answer)
+            answer = self._run_cluster_command(
+                commands.ReserveEpoch(job.handover_epoch, job.source_id)
+            )
         if answer is EPOCH_IN_USE_ERROR:
-            job.epoch = 0
-        return answer.text if isinstance(answer, commands.Refused) else None
+            job.handover_epoch = 0
+        return answer.error_message if isinstance(answer, commands.Refused) else None
 
     # --- the source side, called by the runtime ---------------------------------------------------
 
@@ -310,8 +319,8 @@ class SlotMigration:
         self, job: SlotMigrationJob, dialect: RdbDialect = RdbDialect.REDIS
     ) -> SlotExport:
         """Start reading the slots, serializing values in the target's `dialect`."""
-        self.advance_job(job, JobState.SNAPSHOTTING)
-        self._cluster.trimmer.flush(job.slots)
+        self.set_active_job_state(job, JobState.SNAPSHOTTING)
+        self._cluster.trimmer.propagate_pending(job.slots)
         export = SlotExport(
             self._context, job.slots, lambda: self.fail(job, FLUSHED_MESSAGE), dialect
         )
@@ -319,18 +328,20 @@ class SlotMigration:
         return export
 
     @property
-    def pause_max_s(self) -> float:
+    def handover_pause_max_s(self) -> float:
         """How long requests may be paused while the final changes are sent."""
         return self._context.config.cluster_slot_migration_write_pause_timeout / 1000
 
-    def close_slots(self, job: SlotMigrationJob) -> bool:
+    def pause_slot_requests(self, job: SlotMigrationJob) -> bool:
         """Pause all requests for the slots. Return False if MIGRATE currently has keys locked."""
         if self._holds.are_keys_locked:
             return False
-        self.advance_job(job, JobState.PAUSED)
+        self.set_active_job_state(job, JobState.PAUSED)
         # A durable shard rejects requests as soon as it gives up the slots, before the target owns
         # them, so hold those too.
-        self._holds.close_slots(job.slots, before_checks=self._cluster.shard.controls_slots)
+        self._holds.hold_slots(
+            job.slots, before_checks=self._cluster.durable_shard.controls_slot_ownership
+        )
         return True
 
     @property
@@ -339,7 +350,7 @@ class SlotMigration:
 
         The successor takes over at the offset of the pause, so it would miss a later handover.
         """
-        return self._holds.mode() is not None
+        return self._holds.strictest_pause_mode() is not None
 
     def grant_handover(self, job: SlotMigrationJob, limit_ms: int) -> str | None:
         """Allow the target to take the slots, after which the job can only wait for the result.
@@ -349,15 +360,15 @@ class SlotMigration:
         reason = WRITES_PAUSED_MESSAGE if self._are_writes_paused else self.reserve_epoch(job)
         if reason is not None:
             return reason
-        self.advance_job(job, JobState.GRANTED)
+        self.set_active_job_state(job, JobState.GRANTED)
         self._run_cluster_command(commands.FreezeEpoch(self._context.clock.monotonic_ms + limit_ms))
         return None
 
-    def withdraw_grant(self, job: SlotMigrationJob) -> None:
+    def withdraw_handover_grant(self, job: SlotMigrationJob) -> None:
         """Undo `grant_handover`, because the target has refused."""
-        self.advance_job(job, JobState.STREAMING)
+        self.set_active_job_state(job, JobState.STREAMING)
         self._run_cluster_command(commands.FreezeEpoch(None))
-        self._holds.open_slots(job.slots)
+        self._holds.release_slots(job.slots)
 
     def complete_export(self, job: SlotMigrationJob, epoch: int = 0) -> None:
         """Complete the job after the target has taken the slots, with this config epoch."""
@@ -373,34 +384,38 @@ class SlotMigration:
             self._reassigning_job = None
         self._end_job(job, JobState.SUCCESS, "")
 
-    def start_reclaiming(self, job: SlotMigrationJob, epoch: int) -> None:
+    def choose_reclaim_epoch(self, job: SlotMigrationJob, epoch: int) -> None:
         """Choose an epoch greater than the one with which the target may have taken the slots."""
         # A Valkey target chooses its own epoch: the one after the greatest that it has seen.
-        job.epoch = max(epoch, self._cluster.core.state.current_epoch) + 2
+        job.handover_epoch = max(epoch, self._cluster.core.state.current_epoch) + 2
 
-    def reclaim_slots(self, job: SlotMigrationJob) -> str | None:
+    def reclaim_unconfirmed_slots(self, job: SlotMigrationJob) -> str | None:
         """Keep the slots of a handover that the target hasn't confirmed, and fail the job.
 
         Until a majority grants the new epoch, return the reason, and leave the slots closed.
         """
         if (reason := self.reserve_epoch(job)) is not None:
             return reason
-        answer = self._run_cluster_command(commands.ReclaimSlots(tuple(job.slots), job.epoch))
+        answer = self._run_cluster_command(
+            commands.ReclaimSlots(tuple(job.slots), job.handover_epoch)
+        )
         self.fail(
             job,
-            MOVED_AWAY_MESSAGE if isinstance(answer, commands.Refused) else _UNCONFIRMED_MESSAGE,
+            SLOTS_NO_LONGER_OWNED_MESSAGE
+            if isinstance(answer, commands.Refused)
+            else _HANDOVER_UNCONFIRMED_MESSAGE,
         )
         return None
 
-    def release(self, job: SlotMigrationJob) -> None:
+    def release_export(self, job: SlotMigrationJob) -> None:
         """Release all resources of an export, and resume the waiting clients."""
         export = self._exports.pop(job, None)
         if export is None:
             return
         export.close()
-        job.key_count = export.key_count
-        if self._holds.is_slot_closed(job.slots[0]):
-            self._holds.open_slots(job.slots)
+        job.key_count = export.sent_key_count
+        if self._holds.is_slot_held(job.slots[0]):
+            self._holds.release_slots(job.slots)
         if not any(other.state is JobState.GRANTED for other in self._exports):
             self._run_cluster_command(commands.FreezeEpoch(None))
 
@@ -420,7 +435,7 @@ class SlotMigration:
         `is_requested` means that the source is responding to an import request from this node.
         """
         check_can_start_migration(self._cluster, self._context.config)
-        job = (self._requested_import if is_requested else self._new_import)(
+        job = (self._find_requested_import if is_requested else self._new_import_job)(
             name, source_id, ranges
         )
         slots = job.slots
@@ -434,55 +449,55 @@ class SlotMigration:
             raise CommandError(
                 b"ERR The target cannot save its old keys in these slots; see its log"
             )
-        self._cluster.trimmer.flush(slots)
-        self._cluster.trimmer.drop(slots)
-        self._cluster.trimmer.flush(slots)
+        self._cluster.trimmer.propagate_pending(slots)
+        self._cluster.trimmer.delete_slot_keys(slots)
+        self._cluster.trimmer.propagate_pending(slots)
         if is_requested:
-            job.stop()  # Stop resending the request.
+            job.stop_callback()  # Stop resending the request.
         else:
-            self.log.add(job)
-        self.advance_job(job, JobState.RECEIVING)
-        job.acked_ms = job.updated_ms
+            self.job_log.add(job)
+        self.set_active_job_state(job, JobState.RECEIVING)
+        job.last_ack_ms = job.updated_ms
         self._imports[job] = SlotImport(self._context, self._eviction, slots)
         self._source_sessions[job] = session
-        session.start(ImportLink(self, job))
-        job.stop = lambda: _close_after_next_request(session)
+        session.start_feature(ImportSessionFeature(self, job))
+        job.stop_callback = lambda: _close_after_next_request(session)
         self._context.log.notice(
             f"Slot migration {name} of {job.ranges_text} from {source_id} started"
         )
 
-    def _requested_import(
+    def _find_requested_import(
         self, name: str, source_id: str, ranges: Sequence[tuple[int, int]]
     ) -> SlotMigrationJob:
         """Return the job that is waiting for this source. Raise CommandError if there is none."""
-        job = self.log.maybe_find(name, MigrationDirection.IMPORT)
+        job = self.job_log.maybe_find(name, MigrationDirection.IMPORT)
         if job is None or job.has_ended or (job.source_id, job.ranges) != (source_id, ranges):
             raise _NO_SUCH_JOB
         return job
 
-    def has_all_received_keys(self, job: SlotMigrationJob) -> bool:
+    def is_import_intact(self, job: SlotMigrationJob) -> bool:
         """Return whether an import is active and still has all the keys it received."""
         return job in self._imports and not self._imports[job].is_flushed
 
     def import_job_of(self, session: Session) -> SlotMigrationJob:
         """Return a session's import job. Raise CommandError if it has ended or was flushed."""
-        link = session.feature(ImportLink)
+        link = session.feature_state(ImportSessionFeature)
         if link is None or link.job not in self._imports:
             raise _NO_SUCH_JOB
         job = link.job
         if self._imports[job].is_flushed:
             self.fail(job, FLUSHED_MESSAGE)
             raise CommandError(f"ERR {FLUSHED_MESSAGE}".encode())
-        job.acked_ms = self._context.clock.steady_ms
+        job.last_ack_ms = self._context.clock.unfrozen_now_ms
         return job
 
-    def receive(self, session: Session, args: list[bytes]) -> bytes:
+    def import_chunk(self, session: Session, args: list[bytes]) -> bytes:
         """Import a chunk from `SlotExport.next_chunk()` and return the reply, or raise
         CommandError.
         """
         job = self.import_job_of(session)
         try:
-            self._imports[job].apply(args)
+            self._imports[job].store_chunk(args)
         except CommandError as failure:
             self.fail(job, failure.text.decode("latin-1"))
             raise
@@ -506,21 +521,21 @@ class SlotMigration:
         no replies.
         """
         job = self.import_job_of(session)
-        source = self._valkey_sources[job] = ValkeySource(
+        source = self._valkey_sources[job] = ValkeyImportHandler(
             self, self._gate, self._imports[job], session
         )
 
         def interpret(args: list[bytes]) -> bytes:
-            job.acked_ms = self._context.clock.steady_ms
-            return self._throttled_reply(session, job, args, source.run(args))
+            job.last_ack_ms = self._context.clock.unfrozen_now_ms
+            return self._throttled_reply(session, job, args, source.handle_request(args))
 
         session.request_interceptor = interpret
-        session.reclassify()
-        job.stop = lambda: session.close(after_reply=False)
+        session.reevaluate_gating()
+        job.stop_callback = lambda: session.close(after_reply=False)
 
     def take_slots_with_reserved_epoch(self, session: Session) -> None:
         """Take the slots with the reserved config epoch. May raise CommandError."""
-        self.take(session, self.import_job_of(session).epoch)
+        self.take_slots(session, self.import_job_of(session).handover_epoch)
         session.close(after_reply=False)
 
     def reserve_import_epoch(self, session: Session) -> str | None:
@@ -529,30 +544,30 @@ class SlotMigration:
 
     def fail_import(self, session: Session, message: str) -> None:
         """Mark a session's import as failed."""
-        if (link := session.feature(ImportLink)) is not None:
+        if (link := session.feature_state(ImportSessionFeature)) is not None:
             self.fail(link.job, message)
 
     # --- taking ownership on the target -----------------------------------------------------------
 
-    def propose_epoch(self, session: Session) -> int:
+    def choose_and_reserve_epoch(self, session: Session) -> int:
         """Start reserving an epoch for a source that doesn't choose one, and return it.
 
-        Such a source runs an older version, and retries until `take` succeeds. May raise
+        Such a source runs an older version, and retries until `take_slots` succeeds. May raise
         CommandError.
         """
         job = self.import_job_of(session)
         self.reserve_epoch(job)
-        return job.epoch
+        return job.handover_epoch
 
-    def accept_epoch(self, session: Session, epoch: int) -> None:
+    def reserve_source_epoch(self, session: Session, epoch: int) -> None:
         """Reserve the epoch that the source has chosen. Raise CommandError until it's granted."""
         answer = self._run_cluster_command(
             commands.ReserveEpoch(epoch, self.import_job_of(session).source_id)
         )
         if isinstance(answer, commands.Refused):
-            raise try_again_error(answer.text)
+            raise try_again_error(answer.error_message)
 
-    def take(self, session: Session, epoch: int) -> None:
+    def take_slots(self, session: Session, epoch: int) -> None:
         """Take the slots with the given config epoch. Raise CommandError if that fails."""
         job = self.import_job_of(session)
         if self._are_writes_paused:
@@ -573,23 +588,23 @@ class SlotMigration:
         """End an import and merge its keys into the keyspace."""
         del self._source_sessions[job]
         job.key_count = self._imports.pop(job).merge_into_keyspace()
-        job.stop = do_nothing
+        job.stop_callback = do_nothing
         self._end_job(job, state, message)
 
     @staticmethod
     def _int_result_or_raise(answer: commands.CommandResult) -> int:
         if isinstance(answer, commands.Refused):
-            raise CommandError(b"ERR " + answer.text.encode())
+            raise CommandError(b"ERR " + answer.error_message.encode())
         assert isinstance(answer, commands.Done)
         assert isinstance(answer.value, int)
         return answer.value
 
     def final_outcome(self, name: str, slots: Iterable[int]) -> str:
         """Return the final result, `success` or `failed`, to a source that lost its connection."""
-        view = self._cluster.view
+        view = self._cluster.routing_state
         if all(view.table.owner(slot) == view.my_id for slot in slots):
             return JobState.SUCCESS.value
-        job = self.log.maybe_find(name, MigrationDirection.IMPORT)
+        job = self.job_log.maybe_find(name, MigrationDirection.IMPORT)
         if job is not None:
             self.fail(job, "The source restarted the migration")
         return JobState.FAILED.value
@@ -597,5 +612,5 @@ class SlotMigration:
 
 def _close_after_next_request(session: Session) -> None:
     """Close the connection after the source's next request, so that it receives an error."""
-    session.features.pop(ImportLink, None)
+    session.features.pop(ImportSessionFeature, None)
     session.request_interceptor = lambda args: session.close(after_reply=True)

@@ -25,21 +25,21 @@ _CHUNK_TIME_LIMIT_NS: Final = 150_000
 #: The maximum number of keys in a chunk. PERFORMANCE: 40,000 small strings took 0.2 s with 64 keys
 #: per chunk, 0.27 s with 32 and 0.4 s with 16; the p99 latency of clients was 3, 2.7 and 1.5 times
 #: that of an idle node.
-PIECE_KEYS: Final = 24
+CHUNK_KEYS_MAX: Final = 24
 #: The factor by which chunks are enlarged while the slots are paused, to shorten the pause.
 #: PERFORMANCE: 20,000 changed strings took 0.2 s instead of 0.37 s.
-PAUSED_CHUNK_SCALE: Final = 4
+CHUNK_SCALE_WHILE_PAUSED: Final = 4
 #: The overhead per key, in addition to its name and payload.
-_OVERHEAD_BYTES: Final = 40
+_KEY_OVERHEAD_BYTES: Final = 40
 #: The payload of a deleted key.
-DELETED_PAYLOAD: Final = b""
+DELETED_KEY_PAYLOAD: Final = b""
 #: Marks a raw string instead of a serialized payload. It goes in the expiration field, before the
 #: time if there is one. PERFORMANCE: payloads and their checksums were half of the work on both
 #: sides.
 RAW_STRING_MARKER: Final = b"="
 #: Placed in the expiration field, with an empty key, to switch databases. The payload is the
 #: database number for all following keys; the default is 0.
-SELECT: Final = b"SELECT"
+SELECT_DB_MARKER: Final = b"SELECT"
 
 
 class MigrationChunk:
@@ -49,44 +49,44 @@ class MigrationChunk:
         self, timer: Callable[[], int], scale: int, dialect: RdbDialect, selected_db: int
     ) -> None:
         self._dialect = dialect
-        self.words: list[bytes] = []
+        self.args: list[bytes] = []
         self.key_count = 0
         #: The database that the target has selected.
         self.selected_db = selected_db
         self._timer = timer
         self._deadline_ns = timer() + _CHUNK_TIME_LIMIT_NS * scale
         self._bytes_left = CHUNK_BYTES * scale
-        self._keys_left = PIECE_KEYS * scale
+        self._keys_left = CHUNK_KEYS_MAX * scale
 
     def add(self, database: Database, key: bytes) -> bool:
         """Add a key's current value. Return whether there is room for more keys."""
         if database.index != self.selected_db:
             self.selected_db = database.index
-            self.words += (b"", SELECT, b"%d" % self.selected_db)
+            self.args += (b"", SELECT_DB_MARKER, b"%d" % self.selected_db)
         # Don't use `peek()`: an expired key is sent with its expiration time, and the target
         # deletes it.
-        value, expires_at_ms = database.stored(key), database.expiry(key)
+        value, expires_at_ms = database.get_even_if_expired(key), database.expiry(key)
         if type(value) is bytes:
             payload = value
             expiry = (
                 b"%b%d" % (RAW_STRING_MARKER, expires_at_ms) if expires_at_ms else RAW_STRING_MARKER
             )
         elif value is None:
-            payload, expiry = DELETED_PAYLOAD, b"0"
+            payload, expiry = DELETED_KEY_PAYLOAD, b"0"
         else:
             payload = encode_value(value, compress=False, dialect=self._dialect)
             expiry = b"%d" % (expires_at_ms or 0)
-        self.words += (key, expiry, payload)
+        self.args += (key, expiry, payload)
         self.key_count += 1
         self._keys_left -= 1
-        self._bytes_left -= len(key) + len(payload) + _OVERHEAD_BYTES
+        self._bytes_left -= len(key) + len(payload) + _KEY_OVERHEAD_BYTES
         return self._keys_left > 0 and self._bytes_left > 0 and self._timer() < self._deadline_ns
 
 
 class SlotExport:
     """Reads the slots of one job, and tracks changes to them until `close()` is called."""
 
-    interest: Final = ConsumerInterest(marked_slots=True)
+    interest: Final = ConsumerInterest(wants_only_watched_keys=True)
 
     def __init__(
         self,
@@ -102,7 +102,7 @@ class SlotExport:
         self._selected_db = 0
         self._on_flush = on_flush
         self._slots = slots
-        self._slots_left = slots[::-1]
+        self._unread_slots = slots[::-1]
         #: One byte per slot: 1 once reading has started.
         self._started_slots_mask = slot_byte_mask(())
         #: The remaining keys of the slot that is being read, for each database.
@@ -111,10 +111,10 @@ class SlotExport:
         #: have to skip all deleted entries each time to find its first key.
         self._dirty_keys: OrderedDict[tuple[int, bytes], None] = OrderedDict()
         #: The number of keys sent, including resends.
-        self.key_count = 0
+        self.sent_key_count = 0
         context.keyspace.effects.add_consumer(self)
         for slot in slots:
-            context.keyspace.effects.mark(slot, 1)
+            context.keyspace.effects.adjust_slot_watch_count(slot, 1)
 
     def close(self) -> None:
         """Stop recording changes."""
@@ -122,19 +122,19 @@ class SlotExport:
         if self in effects.consumers:
             effects.remove_consumer(self)
             for slot in self._slots:
-                effects.mark(slot, -1)
+                effects.adjust_slot_watch_count(slot, -1)
 
     def on_effects(self, batch: EffectBatch) -> None:
         """Record changed keys in slots that have already been read."""
-        if batch.flushed:
+        if batch.flushed_databases:
             self._on_flush()
             return
         started_slots_mask = self._started_slots_mask
-        for db_key in batch.touched:
+        for db_key in batch.touched_keys:
             if started_slots_mask[key_slot(db_key[1])]:
                 self._dirty_keys[db_key] = None
 
-    def force_select(self) -> None:
+    def force_select_db(self) -> None:
         """Force a SELECT before the next key."""
         self._selected_db = -1
 
@@ -146,7 +146,7 @@ class SlotExport:
     @property
     def has_read_all_slots(self) -> bool:
         """Whether all slots have been read once."""
-        return not self._slots_left and not self._unread_keys
+        return not self._unread_slots and not self._unread_keys
 
     def next_chunk(self, scale: int = 1) -> list[bytes]:
         """Return the arguments of the next chunk, or an empty list if everything has been sent.
@@ -155,12 +155,12 @@ class SlotExport:
         contains at least one key regardless of the time limit, because an empty chunk signals the
         end.
         """
-        chunk = MigrationChunk(self._context.timer, scale, self._dialect, self._selected_db)
+        chunk = MigrationChunk(self._context.timer_ns, scale, self._dialect, self._selected_db)
         if self._add_unread_keys(chunk):
             self._add_dirty_keys(chunk)
         self._selected_db = chunk.selected_db
-        self.key_count += chunk.key_count
-        return chunk.words
+        self.sent_key_count += chunk.key_count
+        return chunk.args
 
     def _add_unread_keys(self, chunk: MigrationChunk) -> bool:
         """Add unread keys to the chunk. Return True if none are left and there is still room."""
@@ -177,9 +177,9 @@ class SlotExport:
 
     def _start_next_slot(self) -> bool:
         """Start reading the next slot. Return False if there is none."""
-        if not self._slots_left:
+        if not self._unread_slots:
             return False
-        slot = self._slots_left.pop()
+        slot = self._unread_slots.pop()
         self._started_slots_mask[slot] = 1
         self._unread_keys = [
             (database, keys)

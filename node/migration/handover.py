@@ -12,13 +12,13 @@ can't verify that its log contains all of their keys.
 from typing import Final
 
 from ..cluster.cluster import Cluster
-from .coordinator import DEMOTED_MESSAGE, SlotMigration
+from .coordinator import DEMOTED_MESSAGE, SlotMigrationCoordinator
 from .jobs import JobState, MigrationDirection, SlotMigrationJob, slot_ranges_to_bitmask
 
 DURABILITY_MISMATCH_MESSAGE: Final = (
     "Slots cannot be migrated between a durable and a non-durable shard"
 )
-_DECLINED_MESSAGE: Final = (
+_TARGET_LOST_DATA_MESSAGE: Final = (
     "The target lost the data it had received, so the slots stay on this node"
 )
 
@@ -26,10 +26,10 @@ _DECLINED_MESSAGE: Final = (
 class DurableHandovers:
     """Connects a node's slot migrations to its durable shard."""
 
-    def __init__(self, cluster: Cluster, migration: SlotMigration) -> None:
-        self._shard = cluster.shard
+    def __init__(self, cluster: Cluster, migration: SlotMigrationCoordinator) -> None:
+        self._shard = cluster.durable_shard
         self._migration = migration
-        cluster.shard.slots.use(self)
+        cluster.durable_shard.slots.set_migration_handler(self)
 
     @property
     def is_active(self) -> bool:
@@ -38,41 +38,41 @@ class DurableHandovers:
 
     # --- the source ------------------------------------------------------------------------------
 
-    def give(self, job: SlotMigrationJob) -> str | None:
+    def hand_over_slots(self, job: SlotMigrationJob) -> str | None:
         """Hand over slots whose keys the target has received. Return the reason if rejected."""
-        rejection_reason = self._shard.driver.give(
+        rejection_reason = self._shard.driver.hand_over_slots(
             slot_ranges_to_bitmask(job.ranges), job.target_shard_id, job.name
         )
         if rejection_reason is None:
-            self._migration.advance_job(job, JobState.GRANTED)
+            self._migration.set_active_job_state(job, JobState.GRANTED)
         return rejection_reason
 
-    def on_handover_finished(self, copy_id: str, *, is_accepted: bool) -> None:
+    def on_handover_finished(self, migration_id: str, *, is_accepted: bool) -> None:
         """Complete or fail the job after the target shard has accepted or declined the slots."""
-        job = self._migration.log.maybe_find(copy_id, MigrationDirection.EXPORT)
+        job = self._migration.job_log.maybe_find(migration_id, MigrationDirection.EXPORT)
         if job is None:
             return  # The previous primary started this job.
         if is_accepted:
             self._migration.complete_export(job)
         else:
-            self._migration.fail(job, _DECLINED_MESSAGE)
+            self._migration.fail(job, _TARGET_LOST_DATA_MESSAGE)
 
     # --- the target ------------------------------------------------------------------------------
 
-    def has_all_migrated_keys(self, copy_id: str) -> bool:
-        """Return whether all keys of the migration `copy_id` are in the log."""
-        job = self._migration.log.maybe_find(copy_id, MigrationDirection.IMPORT)
-        return job is not None and self._migration.has_all_received_keys(job)
+    def has_finished_full_sync(self, migration_id: str) -> bool:
+        """Return whether all keys of the migration `migration_id` are in the log."""
+        job = self._migration.job_log.maybe_find(migration_id, MigrationDirection.IMPORT)
+        return job is not None and self._migration.is_import_intact(job)
 
-    def on_slots_acquired(self, copy_id: str) -> None:
+    def on_slots_acquired(self, migration_id: str) -> None:
         """Complete the import after this shard has taken ownership of its slots."""
-        job = self._migration.log.maybe_find(copy_id, MigrationDirection.IMPORT)
+        job = self._migration.job_log.maybe_find(migration_id, MigrationDirection.IMPORT)
         if job is not None:
             self._migration.finish_import(job, JobState.SUCCESS, "")
 
     def on_stepped_down(self) -> None:
         """End all jobs without appending to the log."""
-        for job in self._migration.log.active(MigrationDirection.IMPORT):
+        for job in self._migration.job_log.active_jobs(MigrationDirection.IMPORT):
             if job.state is JobState.RECEIVING:
                 # The keys are in the log, so as a replica this node must keep them until a primary
                 # deletes them.

@@ -2,8 +2,8 @@
 
 Staged keys are kept in separate databases that clients can't access. Like all other keys, they are
 propagated to replicas and the AOF as they arrive, but they can't be read there either, because
-another node still owns the slots. Snapshots include them too (`Keyspace.staged_databases`), so a
-replica or an AOF that starts during the migration is complete.
+another node still owns the slots. Snapshots include them too (`Keyspace.import_staging_databases`),
+so a replica or an AOF that starts during the migration is complete.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -27,7 +27,7 @@ from ..formats.rdb import (
 )
 from ..formats.rewriting import commands_to_replace_key
 from ..values.numbers import parse_integer
-from .exports import RAW_STRING_MARKER, SELECT
+from .exports import RAW_STRING_MARKER, SELECT_DB_MARKER
 from .jobs import slot_byte_mask
 
 _BAD_PAYLOAD = b"ERR The payload of a key is corrupt"
@@ -36,21 +36,22 @@ _BAD_PAYLOAD = b"ERR The payload of a key is corrupt"
 class _FlushListener:
     """Listens for FLUSHALL and FLUSHDB, without subscribing to key changes."""
 
-    interest: Final = ConsumerInterest(events=False, marked_slots=True)
+    interest: Final = ConsumerInterest(wants_events=False, wants_only_watched_keys=True)
 
     def __init__(self, on_flush: Callable[[int], None]) -> None:
         self._on_flush = on_flush
 
     def on_effects(self, batch: EffectBatch) -> None:
-        for index in batch.flushed:
+        for index in batch.flushed_databases:
             self._on_flush(index)
 
 
 class SlotImport:
     """The staged keys of one job."""
 
-    #: Which effects `on_effects` receives from commands on staged keys (see `serve()`).
-    interest: Final = ConsumerInterest(events=False)
+    #: Which effects `on_effects` receives from commands on staged keys (see
+    #: `bind_session_to_staged_keys()`).
+    interest: Final = ConsumerInterest(wants_events=False)
 
     def __init__(self, context: NodeContext, eviction: Eviction, slots: list[int]) -> None:
         self._context = context
@@ -61,9 +62,9 @@ class SlotImport:
         #: The effects of commands on staged keys.
         self._staged_effects = Effects()
         #: The staged keys of each database.
-        self._staged: dict[int, Database] = {}
+        self._staged_databases: dict[int, Database] = {}
         #: The database that the source has selected.
-        self._selected_db = self._select(0)
+        self._selected_db = self._get_staged_database(0)
         #: Whether a flush deleted staged keys, in which case the slots must not be taken.
         self.is_flushed = False
         self._throttle = StreamThrottle()
@@ -75,30 +76,32 @@ class SlotImport:
 
         -1 means all databases.
         """
-        for index, staged in self._staged.items():
+        for index, staged in self._staged_databases.items():
             if flushed in (-1, index):
                 self.is_flushed = True
-                self._context.garbage.take(staged.clear())
+                self._context.lazy_free.enqueue_removed_keys(staged.clear())
 
-    def _select(self, index: int) -> Database:
-        staged = self._staged.get(index)
+    def _get_staged_database(self, index: int) -> Database:
+        staged = self._staged_databases.get(index)
         if staged is None:
             keyspace = self._context.keyspace
             if not 0 <= index < keyspace.database_count:
                 raise DB_OUT_OF_RANGE
-            staged = self._staged[index] = keyspace.new_database(index, self._staged_effects)
+            staged = self._staged_databases[index] = keyspace.new_database(
+                index, self._staged_effects
+            )
             # The owner of the slots decides when their keys expire.
             staged.is_replica = True
-            keyspace.staged_databases.append(staged)
+            keyspace.import_staging_databases.append(staged)
         return staged
 
     def throttle_delay_ms(self, args: list[bytes]) -> int:
         """Return how long the source must wait after a request, so that compression can keep up."""
         if not self._context.compression.is_behind:
             return 0
-        return self._throttle.pause_ms(sum(map(len, args)))
+        return self._throttle.pause_ms_after_input(sum(map(len, args)))
 
-    def apply(self, args: list[bytes]) -> None:
+    def store_chunk(self, args: list[bytes]) -> None:
         """Store a chunk created by `SlotExport.next_chunk`."""
         if len(args) % 3:
             raise SYNTAX_ERROR
@@ -109,10 +112,12 @@ class SlotImport:
         #: Alternating keys and values of strings without a TTL.
         mset_args: list[bytes] = []
         for key, expiry, payload in zip(args[::3], args[1::3], args[2::3], strict=True):
-            if expiry == SELECT:
+            if expiry == SELECT_DB_MARKER:
                 self._propagate(staging, mset_args, propagated)
                 mset_args, propagated = [], []
-                staging = self._selected_db = self._select(self._parse_non_negative(payload))
+                staging = self._selected_db = self._get_staged_database(
+                    self._parse_non_negative(payload)
+                )
                 continue
             if not self._slot_mask[key_slot(key)]:
                 raise CommandError(b"ERR A key is outside the slots of this migration")
@@ -137,21 +142,21 @@ class SlotImport:
 
     # --- importing keys that arrive as commands ---------------------------------------------------
 
-    def serve(self, session: Session) -> None:
+    def bind_session_to_staged_keys(self, session: Session) -> None:
         """Make a session's commands operate on the staged keys."""
         session.db = self._selected_db
         session.may_block = False
         self._staged_effects.add_consumer(self)
 
-    def select(self, session: Session, index: int) -> None:
+    def select_staged_db(self, session: Session, index: int) -> None:
         """Switch a session to another staged database. Raise CommandError if it is out of range."""
-        session.db = self._select(index)
+        session.db = self._get_staged_database(index)
 
     def is_importing_slot_of(self, key: bytes) -> bool:
         """Return whether a key belongs to one of the slots being imported."""
         return bool(self._slot_mask[key_slot(key)])
 
-    def run(self, session: Session, command: Command, args: list[bytes]) -> None:
+    def run_source_command(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Run a command that succeeded on the source. May raise CommandError."""
         if not self._eviction.evict_to_limit():
             raise OUT_OF_MEMORY
@@ -162,9 +167,9 @@ class SlotImport:
             command.function(session, list(args))
         finally:
             clock.is_replaying = False
-        if own.dirty != dirty_before or own.pending:
+        if own.dirty != dirty_before or own.has_pending_effects:
             effects.dirty += own.dirty - dirty_before
-            own.settle(session.db.index, args, dirty_before)
+            own.finish_command_and_deliver(session.db.index, args, dirty_before)
             effects.finish_command(session.db.index, (), effects.dirty)
             effects.deliver()
 
@@ -189,7 +194,7 @@ class SlotImport:
         expires_at_ms = self._parse_non_negative(expiry)
         value = self._decode_payload(payload)
         staging.set(key, value)
-        staging.pack(key)
+        staging.pack_value_inline(key)
         if expires_at_ms:
             staging.expire_at(key, expires_at_ms)
         if not has_portable_version(payload):
@@ -205,7 +210,7 @@ class SlotImport:
 
     def _decode_payload(self, payload: bytes) -> object:
         try:
-            return decode_value_untrusted(payload, self._context.limits)
+            return decode_value_untrusted(payload, self._context.encoding_limits)
         except (PayloadFooterError, CorruptSnapshotError):
             raise CommandError(_BAD_PAYLOAD) from None
 
@@ -214,9 +219,9 @@ class SlotImport:
         keyspace = self._context.keyspace
         # The slots should be empty; any remaining keys would be obsolete.
         for database in keyspace.existing_databases():
-            self._context.garbage.take(database.take_slots(self._slots))
-        count = sum(staged.key_count() for staged in self._staged.values())
-        for index, staged in self._staged.items():
+            self._context.lazy_free.enqueue_removed_keys(database.take_slots(self._slots))
+        count = sum(staged.key_count() for staged in self._staged_databases.values())
+        for index, staged in self._staged_databases.items():
             database = keyspace.database(index)
             for slot in self._slots:
                 database.adopt_slot(slot, staged)
@@ -224,20 +229,20 @@ class SlotImport:
                     for key in database.keys_of_slot(slot):
                         database.effects.record_change(index, key, "g", b"")
             for key in staged.volatile_hashes:
-                database.track_field_expiry(key, database.stored(key))
+                database.track_field_expiry(key, database.get_even_if_expired(key))
         self._release_staged_databases()
         return count
 
-    def drop(self, trimmer: SlotTrimmer) -> None:
+    def discard_staged_keys(self, trimmer: SlotTrimmer) -> None:
         """Discard the keys after a failure, and propagate their deletion."""
-        for index, staged in self._staged.items():
+        for index, staged in self._staged_databases.items():
             for slot in self._slots:
                 trimmer.queue_deletions(index, slot, staged.keys_of_slot(slot))
         self._release_staged_databases()
-        trimmer.flush_if_durable(self._slots)
+        trimmer.propagate_pending_if_durable(self._slots)
 
     def _release_staged_databases(self) -> None:
         self._effects.remove_consumer(self._flush_listener)
-        for staged in self._staged.values():
-            self._context.keyspace.staged_databases.remove(staged)
-            self._context.garbage.take(staged.clear())
+        for staged in self._staged_databases.values():
+            self._context.keyspace.import_staging_databases.remove(staged)
+            self._context.lazy_free.enqueue_removed_keys(staged.clear())

@@ -49,7 +49,7 @@ class SlotMigrationJob:
     """One node's view of a slot migration."""
 
     name: str
-    operation: MigrationDirection
+    direction: MigrationDirection
     ranges: Sequence[tuple[int, int]]
     source_id: str
     target_id: str
@@ -60,23 +60,23 @@ class SlotMigrationJob:
     #: The CLUSTER MIGRATION task that this job belongs to, if any.
     task_id: str = ""
     #: The config epoch that this node is reserving for the handover, or 0.
-    epoch: int = 0
+    handover_epoch: int = 0
     #: The state before the latest change, which shows how far a failed job got.
     previous_state: JobState = JobState.REQUESTED
     updated_ms: int = 0
-    acked_ms: int = 0
+    last_ack_ms: int = 0
     message: str = ""
     #: Bytes that the target has not acknowledged yet.
     unacknowledged_bytes: int = 0
     #: How long requests had to wait during the handover.
-    pause_ms: float = 0.0
+    pause_duration_ms: float = 0.0
     key_count: int = 0
     byte_count: int = 0
     #: Stops the task or connection of the job.
-    stop: Callable[[], None] = field(default=do_nothing, repr=False)
+    stop_callback: Callable[[], None] = field(default=do_nothing, repr=False)
 
     def __attrs_post_init__(self) -> None:
-        self.updated_ms = self.acked_ms = self.created_ms
+        self.updated_ms = self.last_ack_ms = self.created_ms
 
     @property
     def slots(self) -> list[int]:
@@ -97,13 +97,13 @@ class SlotMigrationJob:
         """Return the fields for CLUSTER GETSLOTMIGRATIONS."""
         return {
             "name": self.name,
-            "operation": self.operation.value,
+            "operation": self.direction.value,
             "slot_ranges": self.ranges_text,
             "target_node": self.target_id,
             "source_node": self.source_id,
             "create_time": self.created_ms // 1000,
             "last_update_time": self.updated_ms // 1000,
-            "last_ack_time": self.acked_ms // 1000,
+            "last_ack_time": self.last_ack_ms // 1000,
             "state": self.state.value,
             "message": self.message,
             "cow_size": 0,
@@ -126,13 +126,13 @@ class JobLog:
             finished = [job for job in self.jobs if job.has_ended][-excess:]
             self.jobs = [job for job in self.jobs if job not in finished]
 
-    def active(self, operation: MigrationDirection) -> list[SlotMigrationJob]:
+    def active_jobs(self, operation: MigrationDirection) -> list[SlotMigrationJob]:
         """Return the active imports or exports."""
-        return [job for job in self.jobs if job.operation is operation and not job.has_ended]
+        return [job for job in self.jobs if job.direction is operation and not job.has_ended]
 
     def maybe_find(self, name: str, operation: MigrationDirection) -> SlotMigrationJob | None:
         for job in self.jobs:
-            if job.name == name and job.operation is operation:
+            if job.name == name and job.direction is operation:
                 return job
         return None
 

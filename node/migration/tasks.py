@@ -17,16 +17,21 @@ from ..cluster.cluster import Cluster
 from ..dispatch.context import NodeContext
 from ..errors import CommandError
 from .checks import check_can_start_migration
-from .coordinator import DEMOTED_MESSAGE, FLUSHED_MESSAGE, MOVED_AWAY_MESSAGE, SlotMigration
+from .coordinator import (
+    DEMOTED_MESSAGE,
+    FLUSHED_MESSAGE,
+    SLOTS_NO_LONGER_OWNED_MESSAGE,
+    SlotMigrationCoordinator,
+)
 from .jobs import JobState, MigrationDirection, SlotMigrationJob, slot_ranges_to_bitmask
 
 _MAX_FINISHED_TASKS: Final = 32
 _RETRY_MS: Final = 1000
-_NEW_OWNER_REASON: Final = "slots configuration updated"
+_OWNER_CHANGED_CANCEL_REASON: Final = "slots configuration updated"
 #: Failures that cancel a task instead of causing a retry, with the reason that is reported.
 _CANCEL_REASON_BY_FAILURE: Final = {
     FLUSHED_MESSAGE: "flush",
-    MOVED_AWAY_MESSAGE: _NEW_OWNER_REASON,
+    SLOTS_NO_LONGER_OWNED_MESSAGE: _OWNER_CHANGED_CANCEL_REASON,
     DEMOTED_MESSAGE: "switching to replica",
 }
 #: The closest equivalent of each state in Redis' own protocol.
@@ -66,7 +71,7 @@ class MigrationTask:
     previous_error: str = ""
 
     @property
-    def is_open(self) -> bool:
+    def is_running_or_retryable(self) -> bool:
         """Whether the task is running, or has failed and may be retried."""
         return self.job.state not in (JobState.SUCCESS, JobState.CANCELLED)
 
@@ -85,21 +90,23 @@ class MigrationTask:
             "slots": job.ranges_text,
             "source": job.source_id,
             "dest": job.target_id,
-            "operation": "import" if job.operation is MigrationDirection.IMPORT else "migrate",
+            "operation": "import" if job.direction is MigrationDirection.IMPORT else "migrate",
             "state": _REDIS_STATE_NAMES[job.state],
             "last_error": _format_job_error(job) or self.previous_error,
             "retries": self.retries,
             "create_time": self.created_ms,
             "start_time": job.created_ms if has_started else -1,
-            "end_time": -1 if self.is_open else job.updated_ms,
-            "write_pause_ms": round(job.pause_ms) if job.state is JobState.SUCCESS else 0,
+            "end_time": -1 if self.is_running_or_retryable else job.updated_ms,
+            "write_pause_ms": round(job.pause_duration_ms) if job.state is JobState.SUCCESS else 0,
         }
 
 
 class MigrationTasks:
     """A node's open task and its most recently finished tasks."""
 
-    def __init__(self, context: NodeContext, cluster: Cluster, migration: SlotMigration) -> None:
+    def __init__(
+        self, context: NodeContext, cluster: Cluster, migration: SlotMigrationCoordinator
+    ) -> None:
         self._context = context
         self._cluster = cluster
         self._migration = migration
@@ -107,7 +114,7 @@ class MigrationTasks:
         self.tasks: list[MigrationTask] = []
 
     def _maybe_open_task(self) -> MigrationTask | None:
-        return self.tasks[0] if self.tasks and self.tasks[0].is_open else None
+        return self.tasks[0] if self.tasks and self.tasks[0].is_running_or_retryable else None
 
     def info_fields(self) -> dict[str, int]:
         """Return the fields for CLUSTER INFO. As in Redis, a failed task counts as active."""
@@ -116,7 +123,8 @@ class MigrationTasks:
         trimmer = self._cluster.trimmer
         running = trimmer.pending_slot_count
         fields = {
-            "active_tasks": sum(not job.has_ended for job in self._migration.log.jobs) + is_failed,
+            "active_tasks": sum(not job.has_ended for job in self._migration.job_log.jobs)
+            + is_failed,
             "active_trim_running": running,
             "active_trim_current_job_keys": trimmer.pending_key_count
             + trimmer.propagated_key_count * (running > 0),
@@ -146,8 +154,8 @@ class MigrationTasks:
         if job.message in _CANCEL_REASON_BY_FAILURE:
             self.cancel(None, _CANCEL_REASON_BY_FAILURE[job.message])
         elif (
-            job.operation is MigrationDirection.IMPORT
-            and self._context.clock.steady_ms - job.updated_ms >= _RETRY_MS
+            job.direction is MigrationDirection.IMPORT
+            and self._context.clock.unfrozen_now_ms - job.updated_ms >= _RETRY_MS
         ):
             self._retry(task)
 
@@ -156,7 +164,7 @@ class MigrationTasks:
     def start_import(self, ranges: Sequence[tuple[int, int]]) -> str:
         """Start a task that imports the slots and return its ID. May raise CommandError."""
         source_id = self._single_owner_of(ranges, self._maybe_open_task())
-        if source_id == self._cluster.view.my_id:
+        if source_id == self._cluster.routing_state.my_id:
             raise CommandError(b"ERR this node is already the owner of the slot range")
         if self._migration.is_migrating:
             raise CommandError(b"ERR another ASM task is already in progress")
@@ -176,7 +184,7 @@ class MigrationTasks:
         if source_id == job.source_id:
             task.retry_with(self._migration.request_import(job.ranges, source_id, job.task_id))
         else:
-            self.cancel(None, _NEW_OWNER_REASON)
+            self.cancel(None, _OWNER_CHANGED_CANCEL_REASON)
 
     def _single_owner_of(
         self, ranges: Sequence[tuple[int, int]], other: MigrationTask | None
@@ -184,7 +192,7 @@ class MigrationTasks:
         """Return the single owner of the slots, running the same checks in the same
         order as Redis.
         """
-        table = self._cluster.view.table
+        table = self._cluster.routing_state.table
         if self._cluster.my_primary_id is not None:
             raise CommandError(b"ERR slot migration not allowed on replica.")
         if table.importing or table.migrating:
@@ -192,7 +200,7 @@ class MigrationTasks:
                 b"ERR all slot states must be STABLE to start a slot migration task."
             )
         importing = 0
-        if other is not None and other.job.operation is MigrationDirection.IMPORT:
+        if other is not None and other.job.direction is MigrationDirection.IMPORT:
             importing = slot_ranges_to_bitmask(other.job.ranges)
         source_id = ""
         for first, last in ranges:
@@ -220,11 +228,11 @@ class MigrationTasks:
         the meantime, the error gives the reason.
         """
         migration = self._migration
-        if (known := migration.log.maybe_find(name, MigrationDirection.EXPORT)) is not None:
+        if (known := migration.job_log.maybe_find(name, MigrationDirection.EXPORT)) is not None:
             if known.message:
                 raise CommandError(f"ERR {known.message}".encode())
             return
-        if self._single_owner_of(ranges, None) != self._cluster.view.my_id:
+        if self._single_owner_of(ranges, None) != self._cluster.routing_state.my_id:
             raise CommandError(b"ERR This node is not the owner of the slots")
         if migration.is_migrating:
             raise CommandError(b"ERR Another ASM task is already in progress")

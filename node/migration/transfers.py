@@ -2,8 +2,8 @@
 
 A `KeyTransfer` represents one MIGRATE command. While it runs, its client is blocked and its keys
 are locked. A `MigrateExchange` is the exchange on one connection; a second one is started if a
-cached connection turns out to be dead. The runtime does the I/O (`KeyTransport`), synchronously in
-transactions and scripts because they can't be suspended.
+cached connection turns out to be dead. The runtime does the I/O (`MigrateTransport`), synchronously
+in transactions and scripts because they can't be suspended.
 """
 
 from collections.abc import Iterator, Sequence
@@ -30,7 +30,7 @@ CONNECT_ERROR: Final = "IOERR error or timeout connecting to the client"
 WRITE_ERROR: Final = "IOERR error or timeout writing to target instance"
 READ_ERROR: Final = "IOERR error or timeout reading to target instance"
 #: Valkey 9's reply to a hash with field TTLs in Redis' format.
-_WRONG_DIALECT_ERROR: Final = "ERR DUMP payload version or checksum are wrong"
+_PAYLOAD_VERSION_ERROR: Final = "ERR DUMP payload version or checksum are wrong"
 _BECAME_REPLICA_REPLY: Final = (
     b"-UNBLOCKED the node became a replica while its keys were being migrated\r\n"
 )
@@ -43,14 +43,14 @@ class KeyTransfer:
     host: str
     port: int
     #: The database on the target.
-    database: int
+    target_db_index: int
     timeout_ms: int
     keys: Sequence[bytes]
-    source: Database
+    source_db: Database
     is_copy: bool = False
-    replaces: bool = False
+    replaces_existing: bool = False
     #: The arguments of AUTH; empty without authentication.
-    login: tuple[bytes, ...] = ()
+    auth_args: tuple[bytes, ...] = ()
     #: Keys that the target has confirmed.
     confirmed_keys: list[bytes] = field(factory=list)
     #: The error for the client.
@@ -63,20 +63,20 @@ class MigrateExchange:
     def __init__(self, transfer: KeyTransfer, selected_db: int | None, *, use_asking: bool) -> None:
         self._transfer = transfer
         self._restore_command = b"RESTORE-ASKING" if use_asking else b"RESTORE"
-        self._needs_select = selected_db != transfer.database
-        self._setup_replies_left = bool(transfer.login) + self._needs_select
+        self._needs_select = selected_db != transfer.target_db_index
+        self._setup_replies_left = bool(transfer.auth_args) + self._needs_select
         self._setup_error: str | None = None
-        self._sent: list[bytes] = []
+        self._sent_keys: list[bytes] = []
         self._reply_count = 0
-        self._dialect = RdbDialect.REDIS
+        self._rdb_dialect = RdbDialect.REDIS
         #: Keys to send: initially all of them, then any that were rejected in Redis' format.
-        self._unsent: Sequence[bytes] = transfer.keys
-        self._wrong_dialect_keys: list[bytes] = []
+        self._unsent_keys: Sequence[bytes] = transfer.keys
+        self._keys_to_resend_as_valkey: list[bytes] = []
 
     @property
     def outstanding_replies(self) -> int:
         """The number of replies that are still outstanding."""
-        return self._setup_replies_left + len(self._sent) - self._reply_count
+        return self._setup_replies_left + len(self._sent_keys) - self._reply_count
 
     @property
     def has_no_key_replies(self) -> bool:
@@ -86,20 +86,20 @@ class MigrateExchange:
     @property
     def has_sent_all(self) -> bool:
         """Whether there is nothing left to send, once all replies have arrived."""
-        return not self._unsent
+        return not self._unsent_keys
 
     def next_chunks(self, *, compress: bool) -> Iterator[memoryview]:
         """Yield the data to send next, in slices of limited size."""
         transfer = self._transfer
         buffer = bytearray()
-        keys, self._unsent = self._unsent, ()
-        if not self._sent:
-            if transfer.login:
-                buffer += encode_command((b"AUTH", *transfer.login))
+        keys, self._unsent_keys = self._unsent_keys, ()
+        if not self._sent_keys:
+            if transfer.auth_args:
+                buffer += encode_command((b"AUTH", *transfer.auth_args))
             if self._needs_select:
-                buffer += encode_command((b"SELECT", b"%d" % transfer.database))
-        database = transfer.source
-        options = (b"REPLACE",) if transfer.replaces else ()
+                buffer += encode_command((b"SELECT", b"%d" % transfer.target_db_index))
+        database = transfer.source_db
+        options = (b"REPLACE",) if transfer.replaces_existing else ()
         for key in keys:
             value = database.lookup_no_touch(key)
             if value is None:
@@ -108,11 +108,11 @@ class MigrateExchange:
             expires_at_ms = database.expiry(key)
             if expires_at_ms is not None:
                 ttl_ms = max(1, expires_at_ms - database.clock.now_ms)
-            payload = encode_value(value, compress=compress, dialect=self._dialect)
+            payload = encode_value(value, compress=compress, dialect=self._rdb_dialect)
             buffer += encode_command(
                 (self._restore_command, key, b"%d" % ttl_ms, payload, *options)
             )
-            self._sent.append(key)
+            self._sent_keys.append(key)
             if len(buffer) >= _SEND_BUFFER_BYTES:
                 yield from split_for_sending(buffer)
                 buffer = bytearray()
@@ -126,24 +126,24 @@ class MigrateExchange:
             self._setup_error = self._setup_error or failure
             return
         transfer = self._transfer
-        key = self._sent[self._reply_count]
+        key = self._sent_keys[self._reply_count]
         self._reply_count += 1
         failure = self._setup_error or failure
         if failure is None:
             transfer.confirmed_keys.append(key)
-        elif failure == _WRONG_DIALECT_ERROR and self._dialect is RdbDialect.REDIS:
-            self._wrong_dialect_keys.append(key)
+        elif failure == _PAYLOAD_VERSION_ERROR and self._rdb_dialect is RdbDialect.REDIS:
+            self._keys_to_resend_as_valkey.append(key)
         elif transfer.failure is None:
             transfer.failure = f"ERR Target instance replied with error: {failure}"
-        if self._wrong_dialect_keys and not self.outstanding_replies:
-            self._dialect = RdbDialect.VALKEY
-            self._unsent, self._wrong_dialect_keys = self._wrong_dialect_keys, []
+        if self._keys_to_resend_as_valkey and not self.outstanding_replies:
+            self._rdb_dialect = RdbDialect.VALKEY
+            self._unsent_keys, self._keys_to_resend_as_valkey = self._keys_to_resend_as_valkey, []
 
 
-class KeyTransport(Protocol):
+class MigrateTransport(Protocol):
     """The runtime interface for MIGRATE."""
 
-    def begin(self, transfer: KeyTransfer) -> None:
+    def start_offset(self, transfer: KeyTransfer) -> None:
         """Start a transfer, and call `KeyTransfers.finish()` when it ends."""
 
     def run_blocking(self, transfer: KeyTransfer) -> None:
@@ -161,10 +161,10 @@ class KeyTransfers:
         self._clients = clients
         self._holds = holds
         #: None until a runtime is attached.
-        self._transport: KeyTransport | None = None
+        self._transport: MigrateTransport | None = None
         self._sessions: dict[KeyTransfer, Session] = {}
 
-    def connect(self, transport: KeyTransport) -> None:
+    def set_transport(self, transport: MigrateTransport) -> None:
         """Attach the runtime."""
         self._transport = transport
 
@@ -172,7 +172,7 @@ class KeyTransfers:
         """Return the number of cached connections."""
         return 0 if self._transport is None else self._transport.count_connections()
 
-    def begin(self, session: Session, transfer: KeyTransfer) -> bytes:
+    def start_offset(self, session: Session, transfer: KeyTransfer) -> bytes:
         """Start a MIGRATE. Return its reply, or b"" if the client is now blocked."""
         if self._transport is None:
             raise CommandError(CONNECT_ERROR.encode())
@@ -183,7 +183,7 @@ class KeyTransfers:
         self._sessions[transfer] = session
         wait = Wait("migrating", None, _no_reply, lambda: self._detach_client(transfer))
         self._clients.park(session, wait)
-        self._transport.begin(transfer)
+        self._transport.start_offset(transfer)
         return b""
 
     def _detach_client(self, transfer: KeyTransfer) -> None:
@@ -195,7 +195,7 @@ class KeyTransfers:
         effects = self._context.keyspace.effects
         dirty_before = effects.dirty
         reply = self._delete_confirmed_and_reply(transfer)
-        effects.finish_command(transfer.source.index, (), dirty_before)
+        effects.finish_command(transfer.source_db.index, (), dirty_before)
         effects.deliver()
         self._holds.unlock_keys(transfer.keys)
         session = self._sessions.pop(transfer, None)
@@ -204,13 +204,13 @@ class KeyTransfers:
 
     def _delete_confirmed_and_reply(self, transfer: KeyTransfer) -> bytes:
         """Delete the confirmed keys and return the reply for the client."""
-        database = transfer.source
+        database = transfer.source_db
         if not transfer.is_copy and transfer.confirmed_keys:
             if database.is_replica:
                 # The keys belong to the new primary now, which still has them.
                 return _BECAME_REPLICA_REPLY
             self._context.observers.notify(KeysMigrated(len(transfer.confirmed_keys)))
-            deleted = [key for key in transfer.confirmed_keys if self._delete(database, key)]
+            deleted = [key for key in transfer.confirmed_keys if self._delete_key(database, key)]
             if deleted:
                 database.effects.propagate_instead(database.index, (b"DEL", *deleted))
         if transfer.failure is None:
@@ -219,10 +219,10 @@ class KeyTransfers:
         self._context.request_stats.count_error(failure)
         return failure.encoded()
 
-    def _delete(self, database: Database, key: bytes) -> bool:
+    def _delete_key(self, database: Database, key: bytes) -> bool:
         if not database.delete(key):
             return False
-        database.changed(key, "g", b"del")
+        database.record_change(key, "g", b"del")
         return True
 
 

@@ -21,16 +21,16 @@ from ..dispatch.registry import Command, Flag, Trait
 from ..dispatch.session import Session
 from ..errors import SYNTAX_ERROR, CommandError, unknown_command
 from ..values.numbers import parse_integer
-from .exports import DELETED_PAYLOAD, RAW_STRING_MARKER, SELECT
+from .exports import DELETED_KEY_PAYLOAD, RAW_STRING_MARKER, SELECT_DB_MARKER
 from .imports import SlotImport
 from .jobs import STEP_RETRY_TIMEOUT_MS
 
 ACK: Final = b"ACK"
 SNAPSHOT_END: Final = b"SNAPSHOT-EOF"
 REQUEST_PAUSE: Final = b"REQUEST-PAUSE"
-PAUSED: Final = b"PAUSED"
+PAUSED_CONTROL_MESSAGE: Final = b"PAUSED"
 REQUEST_FAILOVER: Final = b"REQUEST-FAILOVER"
-GRANTED: Final = b"FAILOVER-GRANTED"
+FAILOVER_GRANTED: Final = b"FAILOVER-GRANTED"
 #: How often an ACK is sent.
 ACK_INTERVAL_MS: Final = 1000
 
@@ -58,18 +58,18 @@ def chunk_to_commands(chunk: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
     for key, expiry, payload in zip(chunk[::3], chunk[1::3], chunk[2::3], strict=True):
         if expiry == RAW_STRING_MARKER:
             yield b"SET", key, payload
-        elif expiry == SELECT:
-            yield SELECT, payload
+        elif expiry == SELECT_DB_MARKER:
+            yield SELECT_DB_MARKER, payload
         elif expiry[:1] == RAW_STRING_MARKER:
             yield b"SET", key, payload, b"PXAT", expiry[1:]
-        elif payload == DELETED_PAYLOAD:
+        elif payload == DELETED_KEY_PAYLOAD:
             yield b"DEL", key
         else:
             yield b"RESTORE", key, expiry, payload, b"REPLACE", b"ABSTTL"
 
 
 class ImportTarget(Protocol):
-    """The parts of `SlotMigration` that `ValkeySource` uses."""
+    """The parts of `SlotMigrationCoordinator` that `ValkeyImportHandler` uses."""
 
     def reserve_import_epoch(self, session: Session) -> str | None:
         """Reserve an epoch, and return None once it's granted. May raise CommandError."""
@@ -81,91 +81,93 @@ class ImportTarget(Protocol):
         """Mark a session's import as failed."""
 
 
-class ValkeySource:
+class ValkeyImportHandler:
     """Processes a Valkey source's commands after its first ACK, bypassing the gate."""
 
     def __init__(
         self, target: ImportTarget, gate: Gate, staged: SlotImport, session: Session
     ) -> None:
-        self._target = target
+        self._coordinator = target
         self._gate = gate
-        self._staged = staged
+        self._slot_import = staged
         self._session = session
-        self._acked_ms = 0
+        self._last_ack_sent_ms = 0
         #: When to give up waiting for the epoch, or None if this node isn't waiting.
         self._epoch_deadline_ms: int | None = None
         #: The remaining control messages, in their required order.
-        self._expected_steps = [SNAPSHOT_END, PAUSED, GRANTED]
-        self._step_handlers: dict[bytes, Callable[[], None]] = {
+        self._expected_control_messages = [SNAPSHOT_END, PAUSED_CONTROL_MESSAGE, FAILOVER_GRANTED]
+        self._control_message_handlers: dict[bytes, Callable[[], None]] = {
             SNAPSHOT_END: self._on_snapshot_end,
-            PAUSED: lambda: session.push(encode_control_message(REQUEST_FAILOVER)),
-            GRANTED: lambda: target.take_slots_with_reserved_epoch(session),
+            PAUSED_CONTROL_MESSAGE: lambda: session.push(encode_control_message(REQUEST_FAILOVER)),
+            FAILOVER_GRANTED: lambda: target.take_slots_with_reserved_epoch(session),
         }
-        staged.serve(session)
+        staged.bind_session_to_staged_keys(session)
 
-    def run(self, args: list[bytes]) -> bytes:
+    def handle_request(self, args: list[bytes]) -> bytes:
         """Process one command. There is never a reply; an error ends the migration."""
         try:
             name = parse_control_message(args)
             if name is None:
-                self._run(args)
+                self._dispatch_request(args)
             elif name != ACK:
-                self._handle_step(name)
+                self._handle_control_message(name)
         except CommandError as failure:
-            self._target.fail_import(self._session, failure.text.decode("latin-1"))
+            self._coordinator.fail_import(self._session, failure.text.decode("latin-1"))
         return b""
 
-    def _handle_step(self, name: bytes) -> None:
-        if not self._expected_steps or name != self._expected_steps.pop(0):
+    def _handle_control_message(self, name: bytes) -> None:
+        if not self._expected_control_messages or name != self._expected_control_messages.pop(0):
             raise CommandError(b"ERR Unexpected step of a slot migration: %b" % name)
-        self._step_handlers[name]()
+        self._control_message_handlers[name]()
 
     def _on_snapshot_end(self) -> None:
         # After the snapshot, Valkey 9.1 sends writes as if database 0 were selected, regardless of
         # the snapshot's last database. (A Valkey target applies them to that last database.)
-        self._staged.select(self._session, 0)
-        self._epoch_deadline_ms = self._session.context.clock.steady_ms + STEP_RETRY_TIMEOUT_MS
+        self._slot_import.select_staged_db(self._session, 0)
+        self._epoch_deadline_ms = (
+            self._session.context.clock.unfrozen_now_ms + STEP_RETRY_TIMEOUT_MS
+        )
         self._request_pause(is_last_try=False)
 
     def _request_pause(self, *, is_last_try: bool) -> None:
-        reason = self._target.reserve_import_epoch(self._session)
+        reason = self._coordinator.reserve_import_epoch(self._session)
         if reason is None:
             self._epoch_deadline_ms = None
             self._session.push(encode_control_message(REQUEST_PAUSE))
         elif is_last_try:
             raise CommandError(reason.encode())
 
-    def _run(self, args: list[bytes]) -> None:
-        if args[0].upper() == SELECT:
+    def _dispatch_request(self, args: list[bytes]) -> None:
+        if args[0].upper() == SELECT_DB_MARKER:
             index = parse_integer(args[1]) if len(args) == 2 else None
             if index is None:
                 raise SYNTAX_ERROR
-            self._staged.select(self._session, index)
+            self._slot_import.select_staged_db(self._session, index)
             return
-        command = self._gate.commands.get(args[0].upper())
+        command = self._gate.commands_by_original_name.get(args[0].upper())
         if command is None:
             raise unknown_command(args)
-        command = self._gate.resolve(command, args)
+        command = self._gate.resolve_subcommand(command, args)
         if not command.spec.accepts_arg_count(len(args)) or not self._writes_only_imported_slots(
             command, args
         ):
             raise CommandError(b"ERR A command changes keys outside the slots of this migration")
-        self._staged.run(self._session, command, args)
+        self._slot_import.run_source_command(self._session, command, args)
 
     def _writes_only_imported_slots(self, command: Command, args: list[bytes]) -> bool:
         """Return whether a command only writes to keys in the slots being imported."""
         if Flag.WRITE not in command.flags or Trait.MIGRATES_KEYS in command.traits:
             return False
         keys = () if command.key_finder is None else command.key_finder(args)
-        return bool(keys) and all(map(self._staged.is_importing_slot_of, keys))
+        return bool(keys) and all(map(self._slot_import.is_importing_slot_of, keys))
 
     def on_tick(self, now_ms: int) -> None:
         """Send an ACK to the source once per second, and check whether the epoch is granted."""
-        if now_ms - self._acked_ms >= ACK_INTERVAL_MS:
-            self._acked_ms = now_ms
+        if now_ms - self._last_ack_sent_ms >= ACK_INTERVAL_MS:
+            self._last_ack_sent_ms = now_ms
             self._session.push(encode_control_message(ACK))
         if self._epoch_deadline_ms is not None:
             try:
                 self._request_pause(is_last_try=now_ms >= self._epoch_deadline_ms)
             except CommandError as failure:
-                self._target.fail_import(self._session, failure.text.decode("latin-1"))
+                self._coordinator.fail_import(self._session, failure.text.decode("latin-1"))

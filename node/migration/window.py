@@ -12,7 +12,7 @@ from typing import Final
 
 MAX_WINDOW_BYTES: Final = 256 * 1024
 #: A target that replies within this time is considered nearby.
-_NEARBY_RTT_S: Final = 0.001
+_LOW_LATENCY_RTT_MAX_S: Final = 0.001
 #: A reply that is slower than the fastest one by this factor indicates queuing.
 _QUEUING_RTT_FACTOR: Final = 1.5
 #: The fastest time grows by this factor per reply, so that a connection that has become permanently
@@ -29,14 +29,14 @@ class SendWindow:
         self.limit_bytes = 0
         self._min_rtt_s: float | None = None
 
-    def on_answer(self, size: int, rtt_s: float) -> None:
+    def on_chunk_acked(self, size: int, rtt_s: float) -> None:
         """Record the size and the response time of a chunk."""
         min_rtt_s = self._min_rtt_s
         if min_rtt_s is None:
             self._min_rtt_s = rtt_s
             return
         self._min_rtt_s = min(rtt_s, min_rtt_s * _MIN_RTT_GROWTH_FACTOR)
-        if _NEARBY_RTT_S < rtt_s <= min_rtt_s * _QUEUING_RTT_FACTOR:
+        if _LOW_LATENCY_RTT_MAX_S < rtt_s <= min_rtt_s * _QUEUING_RTT_FACTOR:
             self.limit_bytes = min(self.limit_bytes + size, MAX_WINDOW_BYTES)
         else:
             self.limit_bytes //= 2

@@ -26,26 +26,26 @@ from ...extension import (
     unchanged,
     wrong_arity,
 )
-from ...extension.unstable import add_bits, has_bits
+from ...extension.unstable import bloom_add, bloom_contains
 
 _LN2: Final = 0.693147180559945
 _LN2_SQUARED: Final = 0.480453013918201
 #: Option flags, as stored in snapshots: the size isn't a power of two, hashes are 64-bit, and the
 #: filter is non-scaling.
 _OPTION_NOT_POWER_OF_TWO, _OPTION_64_BIT_HASHES, _OPTION_NON_SCALING = 1, 4, 8
-_KNOWN_OPTIONS: Final = 15
+_KNOWN_OPTIONS_MASK: Final = 15
 #: Overhead per filter and per layer, as reported by Redis.
 _FILTER_BYTES, _LAYER_BYTES = 32, 64
 #: Overhead of the corresponding Python objects.
 _FILTER_OBJECT_BYTES, _LAYER_OBJECT_BYTES = 200, 340
 #: The largest count that fits in a reply or a snapshot.
-_COUNT_MAX: Final = (1 << 63) - 1
+_ITEM_COUNT_MAX: Final = (1 << 63) - 1
 _CAPACITY_MAX: Final = 1 << 30
 _EXPANSION_MAX: Final = 32768
 _ERROR_RATE_MAX: Final = 0.25
-_CHUNK_BYTES: Final = 16 * 1024 * 1024
-_HEADER: Final = Struct("<QIII")
-_LAYER: Final = Struct("<QQQddIQB")
+_SCANDUMP_CHUNK_BYTES: Final = 16 * 1024 * 1024
+_SCANDUMP_HEADER_STRUCT: Final = Struct("<QIII")
+_LAYER_HEADER_STRUCT: Final = Struct("<QQQddIQB")
 _NOT_FOUND: Final = Error("not found")
 _BAD_DATA: Final = Error("received bad data")
 
@@ -54,26 +54,26 @@ class BloomLayer:
     """A bit array with a fixed capacity."""
 
     __slots__ = (
+        "allocated_bit_count",
         "bit_array",
-        "bits",
         "bits_per_item",
         "capacity",
         "count",
         "error",
         "exponent",
         "hash_count",
-        "size",
+        "usable_bit_count",
     )
 
     def __init__(self, capacity: int, error_rate: float) -> None:
         self.capacity, self.error, self.count, self.exponent = capacity, error_rate, 0, 0
         self.bits_per_item = -log(error_rate) / _LN2_SQUARED
-        self.bits = -(-max(int(capacity * self.bits_per_item), 1) // 64) * 64
+        self.allocated_bit_count = -(-max(int(capacity * self.bits_per_item), 1) // 64) * 64
         #: The number of bits in use.
-        self.size = self.bits
+        self.usable_bit_count = self.allocated_bit_count
         self.hash_count = ceil(_LN2 * self.bits_per_item)
-        check_memory(self.bits // 8)
-        self.bit_array = bytearray(self.bits // 8)
+        check_memory(self.allocated_bit_count // 8)
+        self.bit_array = bytearray(self.allocated_bit_count // 8)
 
     @classmethod
     def from_saved(
@@ -90,7 +90,7 @@ class BloomLayer:
         """Rebuild a layer from a snapshot or SCANDUMP. Raise ValueError if it is invalid."""
         if not (
             0 < error_rate < 1
-            and max(capacity, count) <= _COUNT_MAX
+            and max(capacity, count) <= _ITEM_COUNT_MAX
             and hashes == ceil(_LN2 * bits_per_item)
             and 0 < hashes < 1 << 16
             and bits > 0
@@ -111,15 +111,20 @@ class BloomLayer:
             hashes,
             bits_per_item,
         )
-        self.bits, self.exponent, self.bit_array, self.count = bits, exponent, field, count
-        self.size = 1 << exponent if exponent else bits
+        self.allocated_bit_count, self.exponent, self.bit_array, self.count = (
+            bits,
+            exponent,
+            field,
+            count,
+        )
+        self.usable_bit_count = 1 << exponent if exponent else bits
         return self
 
 
 class Bloom(Value, name="MBbloom--", version=4):
     """A scalable Bloom filter."""
 
-    __slots__ = ("count", "expansion", "layers", "options")
+    __slots__ = ("count", "expansion", "layers", "option_flags")
 
     def __init__(
         self,
@@ -130,7 +135,7 @@ class Bloom(Value, name="MBbloom--", version=4):
         is_non_scaling: bool = False,
     ) -> None:
         self.count, self.expansion = 0, expansion
-        self.options = (
+        self.option_flags = (
             _OPTION_NOT_POWER_OF_TWO
             | _OPTION_64_BIT_HASHES
             | (_OPTION_NON_SCALING if is_non_scaling else 0)
@@ -145,33 +150,42 @@ class Bloom(Value, name="MBbloom--", version=4):
         if len(self.layers) > 1 and self._any_layer_contains(self.layers[:-1], item):
             return False
         if last.count >= last.capacity:
-            if has_bits(last.bit_array, last.size, last.hash_count, item):
+            if bloom_contains(last.bit_array, last.usable_bit_count, last.hash_count, item):
                 return False
-            if self.options & _OPTION_NON_SCALING:
+            if self.option_flags & _OPTION_NON_SCALING:
                 return Error("non scaling filter is full")
             if not last.error / 2:  # Underflows after about 1,000 layers.
                 return Error("problem inserting into filter")
             last = BloomLayer(last.capacity * self.expansion, last.error / 2)
             self.layers.append(last)
-        is_new = add_bits(last.bit_array, last.size, last.hash_count, item)
+        is_new = bloom_add(last.bit_array, last.usable_bit_count, last.hash_count, item)
         last.count += is_new
         self.count += is_new
         return is_new
 
     def __contains__(self, item: bytes) -> bool:
         last = self.layers[-1]
-        return has_bits(last.bit_array, last.size, last.hash_count, item) or (
+        return bloom_contains(last.bit_array, last.usable_bit_count, last.hash_count, item) or (
             len(self.layers) > 1 and self._any_layer_contains(self.layers[:-1], item)
         )
 
     @staticmethod
     def _any_layer_contains(layers: list[BloomLayer], item: bytes) -> bool:
-        return any(has_bits(each.bit_array, each.size, each.hash_count, item) for each in layers)
+        return any(
+            bloom_contains(each.bit_array, each.usable_bit_count, each.hash_count, item)
+            for each in layers
+        )
 
     def save(self) -> Iterator[int | float | bytearray]:
-        yield from (self.count, len(self.layers), self.options, self.expansion)
+        yield from (self.count, len(self.layers), self.option_flags, self.expansion)
         for each in self.layers:
-            yield from (each.capacity, each.error, each.hash_count, each.bits_per_item, each.bits)
+            yield from (
+                each.capacity,
+                each.error,
+                each.hash_count,
+                each.bits_per_item,
+                each.allocated_bit_count,
+            )
             yield from (each.exponent, each.bit_array, each.count)
 
     @classmethod
@@ -199,12 +213,17 @@ class Bloom(Value, name="MBbloom--", version=4):
         cls, count: int, options: int, expansion: int, layers: list[BloomLayer]
     ) -> "Bloom":
         """Build a filter from layers. Raise ValueError if it is corrupt."""
-        if not layers or options & ~_KNOWN_OPTIONS or not options & _OPTION_64_BIT_HASHES:
+        if not layers or options & ~_KNOWN_OPTIONS_MASK or not options & _OPTION_64_BIT_HASHES:
             raise ValueError("a filter of an unknown kind")
         if count != sum(each.count for each in layers) or expansion > _EXPANSION_MAX:
             raise ValueError("a filter with inconsistent parameters")
         self = cls.__new__(cls)
-        self.count, self.options, self.expansion, self.layers = count, options, expansion, layers
+        self.count, self.option_flags, self.expansion, self.layers = (
+            count,
+            options,
+            expansion,
+            layers,
+        )
         return self
 
     def estimate_bytes(self, samples: int) -> int:
@@ -219,7 +238,7 @@ class Bloom(Value, name="MBbloom--", version=4):
             "Size": _FILTER_BYTES + sum(_LAYER_BYTES + len(each.bit_array) for each in self.layers),
             "Number of filters": len(self.layers),
             "Number of items inserted": self.count,
-            "Expansion rate": None if self.options & _OPTION_NON_SCALING else self.expansion,
+            "Expansion rate": None if self.option_flags & _OPTION_NON_SCALING else self.expansion,
         }
 
 
@@ -399,8 +418,8 @@ def debug(bloom: Bloom | None) -> list[str]:
     return [
         f"size:{bloom.count}",
         *(
-            f"bytes:{len(each.bit_array)} bits:{each.size} hashes:{each.hash_count} hashwidth:64 "
-            f"capacity:{each.capacity} size:{each.count} ratio:{each.error:g}"
+            f"bytes:{len(each.bit_array)} bits:{each.usable_bit_count} hashes:{each.hash_count} "
+            f"hashwidth:64 capacity:{each.capacity} size:{each.count} ratio:{each.error:g}"
             for each in bloom.layers
         ),
     ]
@@ -415,22 +434,26 @@ def scan_dump(bloom: Bloom | None, iterator: bytes) -> list[int | bytes | None]:
     if position is None:
         raise Error("Second argument must be numeric", code="")
     if position == 0:
-        header = _HEADER.pack(bloom.count, len(bloom.layers), bloom.options, bloom.expansion)
+        header = _SCANDUMP_HEADER_STRUCT.pack(
+            bloom.count, len(bloom.layers), bloom.option_flags, bloom.expansion
+        )
         return [1, header + b"".join(map(_pack_layer_header, bloom.layers))]
-    found = _layer_at(bloom, position - 1)
+    found = _layer_at_byte_offset(bloom, position - 1)
     if found is None:
         return [0, b""]
     layer, start = found
-    chunk = bytes(layer.bit_array[start : start + _CHUNK_BYTES])
+    chunk = bytes(layer.bit_array[start : start + _SCANDUMP_CHUNK_BYTES])
     return [position + len(chunk), chunk]
 
 
 def _pack_layer_header(layer: BloomLayer) -> bytes:
     numbers = (layer.error, layer.bits_per_item, layer.hash_count, layer.capacity, layer.exponent)
-    return _LAYER.pack(len(layer.bit_array), layer.bits, layer.count, *numbers)
+    return _LAYER_HEADER_STRUCT.pack(
+        len(layer.bit_array), layer.allocated_bit_count, layer.count, *numbers
+    )
 
 
-def _layer_at(bloom: Bloom, position: int) -> tuple[BloomLayer, int] | None:
+def _layer_at_byte_offset(bloom: Bloom, position: int) -> tuple[BloomLayer, int] | None:
     """Return the layer that contains a byte offset, and the offset within that layer."""
     if position >= 0:
         for layer in bloom.layers:
@@ -450,11 +473,11 @@ def load_chunk(key: Key[Bloom], iterator: bytes, data: bytes) -> Status:
     if bloom is None:
         if position != 1:
             raise _NOT_FOUND
-        key.value = _from_header(data)
+        key.value = _filter_from_dump_header(data)
         return OK
     if position <= 0 or position < len(data):
         raise _BAD_DATA
-    found = _layer_at(bloom, position - len(data) - 1)
+    found = _layer_at_byte_offset(bloom, position - len(data) - 1)
     if found is None:
         raise Error("invalid offset - no link found")
     layer, start = found
@@ -464,16 +487,26 @@ def load_chunk(key: Key[Bloom], iterator: bytes, data: bytes) -> Status:
     return OK
 
 
-def _from_header(data: bytes) -> Bloom:
+def _filter_from_dump_header(data: bytes) -> Bloom:
     """Create an empty filter with the layers described by a header."""
     try:
-        number, layer_count, options, expansion = _HEADER.unpack_from(data)
-        if not layer_count or len(data) != _HEADER.size + layer_count * _LAYER.size:
+        number, layer_count, options, expansion = _SCANDUMP_HEADER_STRUCT.unpack_from(data)
+        if (
+            not layer_count
+            or len(data) != _SCANDUMP_HEADER_STRUCT.size + layer_count * _LAYER_HEADER_STRUCT.size
+        ):
             raise _BAD_DATA
         layers = []
-        for size, bits, own, rate, bits_per_item, hashes, capacity, exponent in _LAYER.iter_unpack(
-            data[_HEADER.size :]
-        ):
+        for (
+            size,
+            bits,
+            own,
+            rate,
+            bits_per_item,
+            hashes,
+            capacity,
+            exponent,
+        ) in _LAYER_HEADER_STRUCT.iter_unpack(data[_SCANDUMP_HEADER_STRUCT.size :]):
             if size * 8 != bits:
                 raise _BAD_DATA
             fields = (capacity, rate, hashes, bits_per_item, bits, exponent)

@@ -27,7 +27,7 @@ from ...extension import (
 from ...extension.unstable import hash32
 
 _COUNTER_MAX: Final = (1 << 32) - 1
-_SKETCH_BYTES: Final = 240
+_SKETCH_OVERHEAD_BYTES: Final = 240
 _FLOAT32: Final = Struct("f")
 
 
@@ -45,14 +45,14 @@ class CountMinSketch(Value, name="CMSk-TYPE"):
         check_memory(4 * width * depth)
         self.counters = array("I", [0]) * (width * depth)
 
-    def places(self, item: bytes) -> list[int]:
+    def counter_indexes(self, item: bytes) -> list[int]:
         """Return the indexes of an item's counters, one per row."""
         width = self.width
         return [hash32(item, row) % width + row * width for row in range(self.depth)]
 
     def add(self, item: bytes, amount: int) -> int:
         """Increase an item's count and return the new estimate."""
-        counters, indexes = self.counters, self.places(item)
+        counters, indexes = self.counters, self.counter_indexes(item)
         for index in indexes:
             count = counters[index] + amount & _COUNTER_MAX
             counters[index] = count if count >= amount else _COUNTER_MAX
@@ -61,7 +61,7 @@ class CountMinSketch(Value, name="CMSk-TYPE"):
 
     def count(self, item: bytes) -> int:
         """Return the estimated count of an item."""
-        return min(map(self.counters.__getitem__, self.places(item)))
+        return min(map(self.counters.__getitem__, self.counter_indexes(item)))
 
     def save(self) -> Iterator[int | bytes]:
         yield from (self.width, self.depth, self.total)
@@ -84,7 +84,7 @@ class CountMinSketch(Value, name="CMSk-TYPE"):
         return self
 
     def estimate_bytes(self, samples: int) -> int:
-        return _SKETCH_BYTES + 4 * len(self.counters)
+        return _SKETCH_OVERHEAD_BYTES + 4 * len(self.counters)
 
 
 def _create(key: Key[CountMinSketch], width: int, depth: int) -> Status:

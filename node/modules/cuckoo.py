@@ -27,7 +27,7 @@ from ...extension import (
 )
 from ...extension.unstable import hash64
 
-_MASK: Final = (1 << 64) - 1
+_UINT64_MASK: Final = (1 << 64) - 1
 _FINGERPRINT_MULTIPLIER: Final = 0x5BD1E995
 _BUCKETS_MAX: Final = (1 << 56) - 1
 _CAPACITY_MAX: Final = 1 << 30
@@ -37,9 +37,9 @@ _FILTER_BYTES, _LAYER_BYTES = 40, 16
 #: Overhead of the corresponding Python objects.
 _FILTER_OBJECT_BYTES, _LAYER_OBJECT_BYTES = 260, 72
 #: Commands can't add or delete this many items, so a loaded count can never double and overflow.
-_COUNT_MAX: Final = 1 << 62
-_CHUNK_BYTES: Final = 16 * 1024 * 1024
-_HEADER: Final = Struct("<QQQQHHH")
+_ITEM_COUNT_MAX: Final = 1 << 62
+_SCANDUMP_CHUNK_BYTES: Final = 16 * 1024 * 1024
+_SCANDUMP_HEADER_STRUCT: Final = Struct("<QQQQHHH")
 _NOT_FOUND: Final = Error("not found")
 #: Return values of `Cuckoo.add`.
 _ADDED, _PRESENT, _FULL = 1, 0, -1
@@ -47,7 +47,7 @@ _ADDED, _PRESENT, _FULL = 1, 0, -1
 
 def _alternate_bucket(fingerprint: int, index: int) -> int:
     """Return the alternate bucket's index, not yet reduced to the size of a layer."""
-    return (index ^ fingerprint * _FINGERPRINT_MULTIPLIER) & _MASK
+    return (index ^ fingerprint * _FINGERPRINT_MULTIPLIER) & _UINT64_MASK
 
 
 def _round_up_to_power_of_two(number: int) -> int:
@@ -58,7 +58,7 @@ def _round_up_to_power_of_two(number: int) -> int:
 class Cuckoo(Value, name="MBbloomCF", version=4):
     """A cuckoo filter: layers of buckets, extended when an item doesn't fit."""
 
-    __slots__ = ("bucket", "buckets", "count", "deleted", "expansion", "layers", "tries")
+    __slots__ = ("bucket", "bucket_count", "count", "deleted", "expansion", "layers", "tries")
 
     def __init__(
         self,
@@ -72,14 +72,14 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
             max_iterations,
             _round_up_to_power_of_two(expansion),
         )
-        self.buckets = _round_up_to_power_of_two(capacity // bucket_size) or 1
+        self.bucket_count = _round_up_to_power_of_two(capacity // bucket_size) or 1
         self.count = self.deleted = 0
         self.layers: list[bytearray] = []
         self._grow()
 
     def _grow(self) -> bool:
         """Add a layer. Return False if the filter can't grow any further."""
-        buckets = self.buckets * self.expansion ** len(self.layers)
+        buckets = self.bucket_count * self.expansion ** len(self.layers)
         if len(self.layers) >= _LAYERS_MAX or buckets > _BUCKETS_MAX:
             return False
         check_memory(buckets * self.bucket)
@@ -110,15 +110,17 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         index = hash64(item, 0)
         fingerprint = index % 255 + 1
         # Try the newest layer first.
-        while not self._put(self.layers[::-1], fingerprint, index) and not self._displace(
-            fingerprint, index
-        ):
+        while not self._store_in_free_slot(
+            self.layers[::-1], fingerprint, index
+        ) and not self._insert_by_displacing(fingerprint, index):
             if not self.expansion or not self._grow():
                 return _FULL
         self.count += 1
         return _ADDED
 
-    def _put(self, layers: Sequence[bytearray], fingerprint: int, index: int) -> bool:
+    def _store_in_free_slot(
+        self, layers: Sequence[bytearray], fingerprint: int, index: int
+    ) -> bool:
         """Store a fingerprint in the first free slot, and return whether there was one."""
         other = _alternate_bucket(fingerprint, index)
         for layer in layers:
@@ -129,7 +131,7 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
                     return True
         return False
 
-    def _displace(self, fingerprint: int, index: int) -> bool:
+    def _insert_by_displacing(self, fingerprint: int, index: int) -> bool:
         """Insert into the last layer by displacing other fingerprints.
 
         Roll back and return False if no free slot is found within `max_iterations` moves.
@@ -175,7 +177,9 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         for number in range(len(self.layers) - 1, 0, -1):
             layer, is_empty = self.layers[number], True
             for at, fingerprint in enumerate(layer):
-                if fingerprint and self._put(self.layers[:number], fingerprint, at // self.bucket):
+                if fingerprint and self._store_in_free_slot(
+                    self.layers[:number], fingerprint, at // self.bucket
+                ):
                     layer[at] = 0
                 elif fingerprint:
                     is_empty = False
@@ -186,7 +190,7 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         self.deleted = 0
 
     def save(self) -> Iterator[int | bytearray]:
-        yield from (len(self.layers), self.buckets, self.count, self.deleted)
+        yield from (len(self.layers), self.bucket_count, self.count, self.deleted)
         yield from (self.bucket, self.tries, self.expansion)
         for layer in self.layers:
             yield len(layer) // self.bucket
@@ -221,7 +225,7 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
             1 <= layers <= _LAYERS_MAX
             and 0 < buckets <= _BUCKETS_MAX
             and not buckets & (buckets - 1)
-            and max(count, deleted) <= _COUNT_MAX
+            and max(count, deleted) <= _ITEM_COUNT_MAX
             and 1 <= bucket_size <= 255
             and 1 <= max_iterations <= 65535
             and expansion <= 32768
@@ -229,7 +233,7 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         ):
             raise ValueError("a filter with inconsistent parameters")
         self = cls.__new__(cls)
-        self.buckets, self.count, self.deleted = buckets, count, deleted
+        self.bucket_count, self.count, self.deleted = buckets, count, deleted
         self.bucket, self.tries, self.expansion, self.layers = (
             bucket_size,
             max_iterations,
@@ -424,7 +428,7 @@ def info(cuckoo: Cuckoo | None) -> dict[Status, int]:
         raise _NOT_FOUND
     return {
         Status(b"Size"): _FILTER_BYTES + sum(_LAYER_BYTES + len(each) for each in cuckoo.layers),
-        Status(b"Number of buckets"): cuckoo.buckets,
+        Status(b"Number of buckets"): cuckoo.bucket_count,
         Status(b"Number of filters"): len(cuckoo.layers),
         Status(b"Number of items inserted"): cuckoo.count,
         Status(b"Number of items deleted"): cuckoo.deleted,
@@ -440,7 +444,7 @@ def debug(cuckoo: Cuckoo | None) -> str:
     if cuckoo is None:
         raise _NOT_FOUND
     return (
-        f"bktsize:{cuckoo.bucket} buckets:{cuckoo.buckets} items:{cuckoo.count} "
+        f"bktsize:{cuckoo.bucket} buckets:{cuckoo.bucket_count} items:{cuckoo.count} "
         f"deletes:{cuckoo.deleted} filters:{len(cuckoo.layers)} "
         f"max_iterations:{cuckoo.tries} expansion:{cuckoo.expansion}"
     )
@@ -458,19 +462,22 @@ def scan_dump(key: Key[Cuckoo], iterator: bytes) -> list[int | bytes | None]:
     if not cuckoo.count:
         return [0, None]
     if index == 0:
-        fields = (cuckoo.count, cuckoo.buckets, cuckoo.deleted, len(cuckoo.layers))
-        return [1, _HEADER.pack(*fields, cuckoo.bucket, cuckoo.tries, cuckoo.expansion)]
-    found = _layer_at(cuckoo, index - 1)
+        fields = (cuckoo.count, cuckoo.bucket_count, cuckoo.deleted, len(cuckoo.layers))
+        return [
+            1,
+            _SCANDUMP_HEADER_STRUCT.pack(*fields, cuckoo.bucket, cuckoo.tries, cuckoo.expansion),
+        ]
+    found = _layer_at_byte_offset(cuckoo, index - 1)
     if found is None:
         return [0, None]
     layer, start = found
-    if len(layer) <= _CHUNK_BYTES:
+    if len(layer) <= _SCANDUMP_CHUNK_BYTES:
         start = 0
-    chunk = bytes(layer[start : start + _CHUNK_BYTES])
+    chunk = bytes(layer[start : start + _SCANDUMP_CHUNK_BYTES])
     return [index + len(chunk), chunk]
 
 
-def _layer_at(cuckoo: Cuckoo, index: int) -> tuple[bytearray, int] | None:
+def _layer_at_byte_offset(cuckoo: Cuckoo, index: int) -> tuple[bytearray, int] | None:
     """Return the layer that contains a byte offset, and the offset within that layer."""
     for layer in cuckoo.layers:
         if index < len(layer):
@@ -488,15 +495,15 @@ def load_chunk(key: Key[Cuckoo], iterator: bytes, data: bytes) -> Status:
     if index == 1:
         if key.value is not None:
             raise Error("item exists")
-        if len(data) != _HEADER.size:
+        if len(data) != _SCANDUMP_HEADER_STRUCT.size:
             raise Error("header", code="Invalid")
-        key.value = _from_header(data)
+        key.value = _filter_from_dump_header(data)
         return OK
     cuckoo = key.value
     if cuckoo is None:
         raise _NOT_FOUND
     start = index - len(data) - 1
-    found = _layer_at(cuckoo, start) if data and start >= 0 else None
+    found = _layer_at_byte_offset(cuckoo, start) if data and start >= 0 else None
     if found is None or found[1] + len(data) > len(found[0]):
         raise Error("load chunk!", code="Couldn't")
     layer, start = found
@@ -504,9 +511,11 @@ def load_chunk(key: Key[Cuckoo], iterator: bytes, data: bytes) -> Status:
     return OK
 
 
-def _from_header(data: bytes) -> Cuckoo:
+def _filter_from_dump_header(data: bytes) -> Cuckoo:
     """Create a filter with the empty layers described by a header."""
-    own, buckets, deleted, layers, bucket_size, max_iterations, expansion = _HEADER.unpack(data)
+    own, buckets, deleted, layers, bucket_size, max_iterations, expansion = (
+        _SCANDUMP_HEADER_STRUCT.unpack(data)
+    )
     try:
         cuckoo = Cuckoo.from_parameters(
             layers, buckets, own, deleted, bucket_size, max_iterations, expansion

@@ -34,14 +34,14 @@ from ...extension.unstable import hash32
 _FINGERPRINT_SEED: Final = 1919
 _UINT32_MAX: Final = (1 << 32) - 1
 #: A fingerprint and a count.
-_CELL_BYTES: Final = 8
+_SKETCH_CELL_BYTES: Final = 8
 #: Redis' heap entry: the fingerprint, the item's length, a pointer to it, and the count.
 _HEAP_ENTRY_STRUCT: Final = Struct("<IIQI4x")
 #: Object overhead per list and per entry, excluding the item itself.
 _VALUE_BYTES, _ENTRY_BYTES = 400, 140
 #: The maximum number of rows (about ten is typical). Adding an item updates every row, and blocks
 #: all clients while it does.
-_DEPTH_MAX: Final = 1000
+_SKETCH_DEPTH_MAX: Final = 1000
 _INCREMENT_MAX: Final = 100_000
 #: A probability that is negligible even for the largest increment.
 _NEGLIGIBLE_PROBABILITY: Final = 1e-12
@@ -75,7 +75,7 @@ class TopK(Value, name="TopK-TYPE"):
 
     def __init__(self, size: int, width: int = 8, depth: int = 7, decay: float = 0.9) -> None:
         self.width, self.depth, self.decay = width, depth, decay
-        check_memory(_CELL_BYTES * width * depth + _HEAP_ENTRY_STRUCT.size * size)
+        check_memory(_SKETCH_CELL_BYTES * width * depth + _HEAP_ENTRY_STRUCT.size * size)
         self.marks, self.counts = (array("I", [0]) * (width * depth) for _ in range(2))
         self.heap, self.entry_bytes = [_EMPTY_ENTRY] * size, 0
 
@@ -95,7 +95,7 @@ class TopK(Value, name="TopK-TYPE"):
             highest = max(highest, self.counts[index])
         if highest < lowest:
             return None
-        index, existing = self._find(fingerprint, item)
+        index, existing = self._find_heap_entry(fingerprint, item)
         if existing is not None:
             existing.count = highest
             self._sift_down(index)
@@ -129,7 +129,7 @@ class TopK(Value, name="TopK-TYPE"):
         self.counts[index] = count
         return 0
 
-    def _find(self, fingerprint: int, item: bytes) -> tuple[int, HeapEntry | None]:
+    def _find_heap_entry(self, fingerprint: int, item: bytes) -> tuple[int, HeapEntry | None]:
         for index in range(len(self.heap) - 1, -1, -1):
             entry = self.heap[index]
             if entry.mark == fingerprint and entry.item == item:
@@ -151,7 +151,7 @@ class TopK(Value, name="TopK-TYPE"):
         heap[index] = entry
 
     def __contains__(self, item: bytes) -> bool:
-        return self._find(hash32(item, _FINGERPRINT_SEED), item)[1] is not None
+        return self._find_heap_entry(hash32(item, _FINGERPRINT_SEED), item)[1] is not None
 
     def count(self, item: bytes) -> int:
         """Return the estimated count of an item."""
@@ -205,7 +205,12 @@ class TopK(Value, name="TopK-TYPE"):
         return self
 
     def estimate_bytes(self, samples: int) -> int:
-        return _VALUE_BYTES + _CELL_BYTES * len(self.marks) + 8 * len(self.heap) + self.entry_bytes
+        return (
+            _VALUE_BYTES
+            + _SKETCH_CELL_BYTES * len(self.marks)
+            + 8 * len(self.heap)
+            + self.entry_bytes
+        )
 
 
 def _require_topk(key: Key[TopK]) -> TopK:
@@ -237,14 +242,16 @@ def topk_reserve(key: Key[TopK], *args: bytes) -> Status:
     if len(sizes) == 3 and sizes[1] * sizes[2] > 1 << 40:
         raise Error("Insufficient memory to create topk data structure")
     width, depth = sizes[1:] or (8, 7)
-    if depth > _DEPTH_MAX:
+    if depth > _SKETCH_DEPTH_MAX:
         raise _error("invalid depth")
     key.value = TopK(sizes[0], width, depth, decay)
     return OK
 
 
-def _lookup_and_charge(key: Key[TopK], item_count: int) -> TopK:
-    """Return the Top-K list, after charging the cost of `item_count` lookups to the budget."""
+def _get_topk_and_charge_budget(key: Key[TopK], item_count: int) -> TopK:
+    """Return the Top-K list, after charging the cost of `key_reader_pair_count` lookups to the
+    budget.
+    """
     topk = _require_topk(key)
     budget().spend(item_count * (topk.depth + len(topk.heap) / 8))
     return topk
@@ -253,7 +260,7 @@ def _lookup_and_charge(key: Key[TopK], item_count: int) -> TopK:
 @command("TOPK.ADD key item...", "write denyoom", complexity="O(N), N items")
 def topk_add(key: Key[TopK], *items: bytes) -> list[bytes | None]:
     """Adds items and returns, for each, the item it expelled from the list."""
-    topk = _lookup_and_charge(key, len(items))
+    topk = _get_topk_and_charge_budget(key, len(items))
     return [topk.add(item, 1) for item in items]
 
 
@@ -262,7 +269,7 @@ def topk_incrby(key: Key[TopK], *pairs: bytes) -> list[bytes | Error | None]:
     """Increases the counts of items and returns the items expelled from the list."""
     if len(pairs) % 2:
         raise wrong_arity("topk.incrby")
-    topk = _lookup_and_charge(key, len(pairs) // 2)
+    topk = _get_topk_and_charge_budget(key, len(pairs) // 2)
     replies: list[bytes | Error | None] = []
     for item, arg in zip(pairs[::2], pairs[1::2], strict=True):
         amount = parse_integer(arg)
@@ -276,14 +283,14 @@ def topk_incrby(key: Key[TopK], *pairs: bytes) -> list[bytes | Error | None]:
 @command("TOPK.QUERY key item...", "readonly", complexity="O(N), N items")
 def topk_query(key: Key[TopK], *items: bytes) -> list[bool]:
     """Returns for each item whether it is among the most frequent."""
-    topk = _lookup_and_charge(key, len(items))
+    topk = _get_topk_and_charge_budget(key, len(items))
     return [item in topk for item in items]
 
 
 @command("TOPK.COUNT key item...", "readonly", complexity="O(N), N items")
 def topk_count(key: Key[TopK], *items: bytes) -> list[int]:
     """Returns the estimated counts of items."""
-    return [*map(_lookup_and_charge(key, len(items)).count, items)]
+    return [*map(_get_topk_and_charge_budget(key, len(items)).count, items)]
 
 
 @command("TOPK.LIST key [WITHCOUNT]", "readonly", complexity="O(N log N), N items")

@@ -18,7 +18,7 @@ from ..replication.state import Replication
 from ..values.memory import value_size
 
 #: The number of keys sampled in each database.
-_SAMPLED_KEYS: Final = 200
+_SAMPLED_KEYS_PER_DATABASE: Final = 200
 
 
 @frozen
@@ -26,15 +26,15 @@ class MemoryUsage:
     """The parts of `used_memory`."""
 
     #: Keys, values and additional data stored by extensions.
-    data: int
+    data_bytes: int
     #: Unprocessed input and unsent output of clients.
-    clients: int
+    client_buffer_bytes: int
     #: The table of keys that clients have cached.
     tracking_table_bytes: int
     #: The dictionaries of value compression, and the samples for the next one.
     compression_dictionary_bytes: int
     #: Unsent output for replicas.
-    replicas: int
+    replica_buffer_bytes: int
     backlog_bytes: int
     #: Pending data of the append-only file.
     aof_buffer_bytes: int
@@ -42,14 +42,14 @@ class MemoryUsage:
     @property
     def not_counted_for_evict(self) -> int:
         """Memory excluded from `maxmemory`, because propagating evictions also consumes it."""
-        return self.replicas + self.backlog_bytes + self.aof_buffer_bytes
+        return self.replica_buffer_bytes + self.backlog_bytes + self.aof_buffer_bytes
 
     @property
     def total(self) -> int:
         """The value of `used_memory`."""
         return (
-            self.data
-            + self.clients
+            self.data_bytes
+            + self.client_buffer_bytes
             + self.tracking_table_bytes
             + self.compression_dictionary_bytes
             + self.not_counted_for_evict
@@ -68,15 +68,19 @@ def measure_memory_usage(
     replication_bytes += sum(peer.spooled_bytes for peer in peers)
     replica_bytes = max(0, replication_bytes - context.config.repl_backlog_size) if peers else 0
     return MemoryUsage(
-        data=sum(map(database_bytes, context.keyspace.existing_databases()))
-        + context.keyspace.measure_metadata()
-        + context.keyspace.measure_field_index()
+        data_bytes=sum(map(database_bytes, context.keyspace.existing_databases()))
+        + context.keyspace.measure_extension_metadata()
+        + context.keyspace.measure_field_ttl_index()
         + context.keyspace.lease_bytes
-        + (0 if context.keyspace.adaptive is None else context.keyspace.adaptive.ghost_bytes),
-        clients=total_client_bytes(clients),
-        tracking_table_bytes=clients.tracking_bytes,
+        + (
+            0
+            if context.keyspace.adaptive_policy is None
+            else context.keyspace.adaptive_policy.ghost_bytes
+        ),
+        client_buffer_bytes=total_client_bytes(clients),
+        tracking_table_bytes=clients.tracking_table_bytes,
         compression_dictionary_bytes=context.compression.used_bytes,
-        replicas=replica_bytes,
+        replica_buffer_bytes=replica_bytes,
         backlog_bytes=replication_bytes - replica_bytes,
         aof_buffer_bytes=persistence.files.aof_buffer_bytes(),
     )
@@ -86,9 +90,9 @@ def database_bytes(database: Database) -> int:
     """Return the memory usage of the keys and values in a database."""
     if database.tracks_collection_sizes:
         return database.used_bytes
-    sizes = list(map(value_size, database.uncounted_collections(_SAMPLED_KEYS)))
+    sizes = list(map(value_size, database.uncounted_collections(_SAMPLED_KEYS_PER_DATABASE)))
     return database.used_bytes + (
-        sum(sizes) * database.key_count() // min(_SAMPLED_KEYS, database.key_count())
+        sum(sizes) * database.key_count() // min(_SAMPLED_KEYS_PER_DATABASE, database.key_count())
         if sizes
         else 0
     )

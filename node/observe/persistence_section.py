@@ -14,7 +14,7 @@ def _ok_or_err(failed: object) -> str:
 
 def _progress_fields(persistence: Persistence) -> list[InfoField]:
     """Report a snapshot's progress. Its spool is the equivalent of copy-on-write memory."""
-    snapshot = None if persistence.run is None else persistence.run.snapshot
+    snapshot = None if persistence.background_save is None else persistence.background_save.snapshot
     size = peak = done = total = 0
     if snapshot is not None:
         size, peak = snapshot.spool.memory_bytes, snapshot.spool.peak_bytes
@@ -34,7 +34,7 @@ def persistence_info(
 ) -> Sequence[InfoField]:
     """Report the state of snapshots and the append-only file."""
     state = persistence
-    snapshots, rewrites, run = state.snapshots, state.rewrite_stats, state.run
+    snapshots, rewrites, run = state.snapshots, state.rewrite_stats, state.background_save
     run_s = max(0, context.clock.now_ms - run.started_ms) // 1000 if run is not None else -1
     has_aof = state.aof_state is not AofState.OFF
     fields: list[InfoField] = [
@@ -49,7 +49,7 @@ def persistence_info(
         ("rdb_current_bgsave_time_sec", run_s if state.is_saving else -1),
         ("rdb_saves", snapshots.count),
         ("rdb_saves_consecutive_failures", snapshots.consecutive_failures),
-        ("rdb_last_cow_size", snapshots.last_peak_bytes),
+        ("rdb_last_cow_size", snapshots.last_spool_peak_bytes),
         ("rdb_last_load_keys_expired", loading.keys_expired),
         ("rdb_last_load_keys_loaded", loading.keys_loaded),
         ("aof_enabled", int(has_aof)),
@@ -61,7 +61,7 @@ def persistence_info(
         ("aof_rewrites", rewrites.count),
         ("aof_rewrites_consecutive_failures", rewrites.consecutive_failures),
         ("aof_last_write_status", _ok_or_err(state.aof_write_error or state.aof_sync_error)),
-        ("aof_last_cow_size", rewrites.last_peak_bytes),
+        ("aof_last_cow_size", rewrites.last_spool_peak_bytes),
         ("module_fork_in_progress", 0),
         ("module_fork_last_cow_size", 0),
     ]

@@ -51,13 +51,13 @@ class InfoRegistry:
     """The sections of one node."""
 
     def __init__(self, parts: NodeParts) -> None:
-        self._parts = parts
+        self._node_components = parts
         self._providers: dict[str, list[InfoProvider]] = {name: [] for name in SECTION_TITLES}
 
     def add(self, section: str, provider: InfoProvider) -> None:
         """Add the fields of `provider` to a section, or replace existing ones."""
         self._providers[section].append(
-            self._parts.bind(provider, int(section in _SESSION_SPECIFIC_SECTIONS))
+            self._node_components.bind(provider, int(section in _SESSION_SPECIFIC_SECTIONS))
         )
 
     def fields(self, section: str, session: Session | None = None) -> dict[str, int | str]:
@@ -70,7 +70,7 @@ class InfoRegistry:
                 found.update(provider(session))
         return found
 
-    def text(self, requested: Sequence[str], session: Session | None = None) -> str:
+    def render(self, requested: Sequence[str], session: Session | None = None) -> str:
         """Render INFO for the given sections, or for the default sections."""
         sections = resolve_section_names(requested)
         return "\r\n".join(

@@ -12,7 +12,7 @@ from .registry import InfoField
 
 
 def _primary_link_fields(context: NodeContext, replication: Replication) -> list[InfoField]:
-    state, now_ms = replication, context.clock.steady_ms
+    state, now_ms = replication, context.clock.unfrozen_now_ms
     primary = state.primary
     if primary is None:
         return []
@@ -28,8 +28,8 @@ def _primary_link_fields(context: NodeContext, replication: Replication) -> list
         ("slave_repl_offset", state.offset),
     ]
     if is_syncing:
-        last_io_ms = state.figures.sync_last_io_ms
-        total, read = state.figures.sync_total_bytes, state.figures.sync_read_bytes
+        last_io_ms = state.stats.sync_last_io_ms
+        total, read = state.stats.sync_total_bytes, state.stats.sync_read_bytes
         fields += [
             ("master_sync_total_bytes", total),
             ("master_sync_read_bytes", read),
@@ -51,7 +51,7 @@ def _primary_link_fields(context: NodeContext, replication: Replication) -> list
 
 def replication_info(context: NodeContext, replication: Replication) -> Sequence[InfoField]:
     """Report the node's role, and the state of its replicas or its link to the primary."""
-    state, config, now_ms = replication, context.config, context.clock.steady_ms
+    state, config, now_ms = replication, context.config, context.clock.unfrozen_now_ms
     peers = [peer for peer in state.replicas if peer.has_requested_sync]
     fields: list[InfoField] = [
         ("role", state.role),
@@ -73,7 +73,7 @@ def replication_info(context: NodeContext, replication: Replication) -> Sequence
     return [
         *fields,
         ("master_failover_state", state.failover.state.value),
-        ("master_replid", ids.identity.decode()),
+        ("master_replid", ids.replid.decode()),
         ("master_replid2", ids.second_replid.decode()),
         ("master_repl_offset", state.offset),
         ("second_repl_offset", ids.second_offset),
@@ -92,7 +92,7 @@ def durable_shard_info(parts: NodeParts) -> Sequence[InfoField]:
 
 def sync_count_fields(replication: Replication) -> Sequence[InfoField]:
     """Report the number of full and partial syncs, for INFO stats."""
-    stats = replication.figures
+    stats = replication.stats
     return [
         ("sync_full", stats.full_syncs),
         ("sync_partial_ok", stats.partial_syncs),

@@ -10,7 +10,7 @@ from attrs import frozen
 
 from ..cluster.cluster import Cluster
 from ..config.kinds import AutoSize
-from ..core import IS_COMPILED, LIFETIME_BYTES, PageStats, page_stats
+from ..core import IS_COMPILED, TTL_OVERHEAD_BYTES, PageStats, page_stats
 from ..data.database import Database
 from ..data.field_expiry import count_volatile_hashes
 from ..data.value_types import type_name
@@ -55,51 +55,53 @@ _MEMORY_HISTOGRAM_NAMES: Final = {
 class MemoryReport:
     """The statistics shared by INFO memory and MEMORY STATS."""
 
-    use: MemoryUsage
+    usage_by_category: MemoryUsage
     peak: int
     #: The memory used to store TTLs.
-    ttl_bytes: int
+    ttl_storage_bytes: int
     resident: int
     #: The interpreter and the tables of an empty node, which `maxmemory` doesn't limit.
-    startup: int
+    startup_bytes: int
     #: The value of `used_memory`.
-    used: int
-    pages: PageStats
+    used_memory_bytes: int
+    slab_page_stats: PageStats
 
     @property
     def allocated(self) -> int:
         """All accounted memory, including the interpreter."""
-        return self.startup + self.used
+        return self.startup_bytes + self.used_memory_bytes
 
     @property
     def allocator_active(self) -> int:
         """`allocated`, plus the free chunks in the slab allocator's pages."""
-        return self.allocated + self.pages.held - self.pages.live
+        return (
+            self.allocated + self.slab_page_stats.used_page_bytes - self.slab_page_stats.live_bytes
+        )
 
     @property
     def allocator_resident(self) -> int:
         """`allocator_active`, plus the empty pages that haven't been returned to the OS yet."""
-        return self.allocator_active + self.pages.spare
+        return self.allocator_active + self.slab_page_stats.empty_page_bytes
 
     @property
     def overhead(self) -> int:
         """Memory other than data: TTLs, buffers and compression dictionaries."""
-        return self.used - self.use.data + self.ttl_bytes
+        return self.used_memory_bytes - self.usage_by_category.data_bytes + self.ttl_storage_bytes
 
     @property
     def dataset(self) -> int:
         """The memory of keys and values."""
-        return max(0, self.used - self.overhead)
+        return max(0, self.used_memory_bytes - self.overhead)
 
     @property
     def dataset_percentage(self) -> float:
         """The dataset as a percentage of the used memory."""
-        return 100.0 * self.dataset / self.used if self.used else 0.0
+        return 100.0 * self.dataset / self.used_memory_bytes if self.used_memory_bytes else 0.0
 
     @property
     def peak_percentage(self) -> float:
         """The used memory as a percentage of its peak."""
-        return 100.0 * self.used / self.peak if self.peak else 0.0
+        return 100.0 * self.used_memory_bytes / self.peak if self.peak else 0.0
 
     @property
     def fragmentation_ratio(self) -> float:
@@ -132,13 +134,13 @@ def memory_report(
         database.volatile_key_count for database in context.keyspace.existing_databases()
     )
     return MemoryReport(
-        use=usage,
+        usage_by_category=usage,
         peak=traffic.update_peak_memory(used),
-        ttl_bytes=ttl_count * LIFETIME_BYTES,
+        ttl_storage_bytes=ttl_count * TTL_OVERHEAD_BYTES,
         resident=process.resident_bytes(),
-        startup=process.startup_bytes,
-        used=used,
-        pages=page_stats(),
+        startup_bytes=process.startup_memory_bytes,
+        used_memory_bytes=used,
+        slab_page_stats=page_stats(),
     )
 
 
@@ -156,14 +158,14 @@ def memory_info(
 ) -> Sequence[InfoField]:
     """Report memory usage by category. Unsupported features report 0."""
     report = memory_report(context, clients, process, persistence, replication, traffic)
-    usage = report.use
+    usage = report.usage_by_category
     config = context.config
     total = process.total_memory_bytes
     cluster = parts.get(Cluster)
     link_bytes = sum(cluster.buffered_bytes_by_link().values()) if cluster is not None else 0
     return [
-        ("used_memory", report.used),
-        ("used_memory_human", _human_readable_bytes(report.used)),
+        ("used_memory", report.used_memory_bytes),
+        ("used_memory_human", _human_readable_bytes(report.used_memory_bytes)),
         ("used_memory_rss", report.resident),
         ("used_memory_rss_human", _human_readable_bytes(report.resident)),
         ("used_memory_peak", report.peak),
@@ -195,23 +197,23 @@ def memory_info(
         ("mem_not_counted_for_evict", usage.not_counted_for_evict),
         ("mem_unaccounted", limit.unaccounted_bytes),
         ("mem_replication_backlog", usage.backlog_bytes),
-        ("mem_total_replication_buffers", usage.backlog_bytes + usage.replicas),
+        ("mem_total_replication_buffers", usage.backlog_bytes + usage.replica_buffer_bytes),
         ("mem_replica_full_sync_buffer", 0),
-        ("mem_clients_slaves", usage.replicas),
-        ("mem_clients_normal", usage.clients),
+        ("mem_clients_slaves", usage.replica_buffer_bytes),
+        ("mem_clients_normal", usage.client_buffer_bytes),
         ("mem_cluster_links", link_bytes),
         ("mem_aof_buffer", usage.aof_buffer_bytes),
         ("mem_allocator", "pages" if IS_COMPILED else "python"),
         ("mem_overhead_db_hashtable_rehashing", 0),
         ("active_defrag_running", int(context.defrag.is_running)),
-        ("lazyfree_pending_objects", context.garbage.pending),
+        ("lazyfree_pending_objects", context.lazy_free.pending_element_count),
         ("lazyfreed_objects", 0),
         *_compression_fields(context, usage),
     ]
 
 
 def _compression_fields(context: NodeContext, usage: MemoryUsage) -> Sequence[InfoField]:
-    dictionary_count, value_count, saved_bytes = context.compression.codec.usage()
+    dictionary_count, value_count, saved_bytes = context.compression.codec.usage_stats()
     return [
         ("compression_enabled", int(context.config.value_compression)),
         ("compression_values", value_count),
@@ -223,19 +225,19 @@ def _compression_fields(context: NodeContext, usage: MemoryUsage) -> Sequence[In
 
 def _script_fields(scripts: ScriptCache, functions: Functions) -> Sequence[InfoField]:
     vm_total = scripts.lua_bytes + functions.lua_bytes
-    source_bytes = scripts.size_bytes + functions.size_bytes
+    source_bytes = scripts.source_bytes + functions.non_lua_bytes
     return [
         ("used_memory_lua", scripts.lua_bytes),
         ("used_memory_vm_eval", scripts.lua_bytes),
         ("used_memory_lua_human", _human_readable_bytes(scripts.lua_bytes)),
-        ("used_memory_scripts_eval", scripts.size_bytes),
+        ("used_memory_scripts_eval", scripts.source_bytes),
         ("number_of_cached_scripts", len(scripts)),
         ("number_of_functions", len(functions)),
         ("number_of_libraries", len(functions.libraries)),
         ("used_memory_vm_functions", functions.lua_bytes),
         ("used_memory_vm_total", vm_total),
         ("used_memory_vm_total_human", _human_readable_bytes(vm_total)),
-        ("used_memory_functions", functions.size_bytes),
+        ("used_memory_functions", functions.non_lua_bytes),
         ("used_memory_scripts", source_bytes),
         ("used_memory_scripts_human", _human_readable_bytes(source_bytes)),
     ]
@@ -277,19 +279,19 @@ def keysizes_info(context: NodeContext) -> Sequence[InfoField]:
                 continue  # An extension type.
             counts[_LENGTH_HISTOGRAM_NAMES[kind]][len(value).bit_length()] += 1
             if kind in memory_rows:
-                counts[memory_rows[kind]][database.memory_of(key, value).bit_length()] += 1
+                counts[memory_rows[kind]][database.estimate_key_bytes(key, value).bit_length()] += 1
         scale = max(1.0, database.key_count() / _SIZE_SAMPLES)
         for row, by_bits in counts.items():
             if by_bits:
                 text = ",".join(
-                    f"{_format_size_class(bits)}={round(count * scale)}"
+                    f"{_format_power_of_two_bucket(bits)}={round(count * scale)}"
                     for bits, count in sorted(by_bits.items())
                 )
                 fields.append((f"db{database.index}_distrib_{row}", text))
     return fields
 
 
-def _format_size_class(bits: int) -> str:
+def _format_power_of_two_bucket(bits: int) -> str:
     """Format the smallest number with `bits` bits: 0, 1, 2, 4 ... 512, 1K, 2K ..."""
     if not bits:
         return "0"

@@ -38,15 +38,15 @@ def server_info(
     config = context.config
     process_info = process
     now_ms = context.clock.now_ms
-    uptime_s = (context.clock.steady_ms - context.request_stats.started_ms) // 1000
+    uptime_s = (context.clock.unfrozen_now_ms - context.request_stats.started_ms) // 1000
     fields: list[InfoField] = [
         ("redis_version", config.reported_redis_version),
         ("server_name", "clustrio"),
         ("redis_git_sha1", "00000000"),
         ("redis_git_dirty", 0),
         ("redis_build_id", f"clustrio-{CLUSTRIO_VERSION}"),
-        ("redis_mode", config.mode),
-        ("server_mode", config.mode),
+        ("redis_mode", config.server_mode),
+        ("server_mode", config.server_mode),
         ("os", process_info.system_name),
         ("arch_bits", 64),
         ("monotonic_clock", "POSIX clock_gettime"),
@@ -93,7 +93,7 @@ def tls_info(context: NodeContext) -> Sequence[InfoField]:
         serial, remaining_s = "none", 0
         if certificate is not None:
             serial = certificate.serial
-            remaining_s = max(0, certificate.expires_s - context.clock.now_ms // 1000)
+            remaining_s = max(0, certificate.expires_at_s - context.clock.now_ms // 1000)
         fields += [
             (f"tls_{name}_cert_serial", serial),
             (f"tls_{name}_cert_expires_in_seconds", remaining_s),
@@ -118,8 +118,12 @@ def clients_info(
     """Report the number of connected and blocked clients, and any active pause."""
     sessions = list(clients.sessions.values())
     waits = [session.wait for session in sessions if session.wait is not None]
-    watches = [each.feature(ClientWatchState) for each in sessions]
-    watched = [each.stored_name_count for each in watches if each is not None and each.places]
+    watches = [each.feature_state(ClientWatchState) for each in sessions]
+    watched = [
+        each.stored_name_count
+        for each in watches
+        if each is not None and each.existed_by_watched_key
+    ]
     return [
         ("connected_clients", sum(session.kind is not ClientKind.REPLICA for session in sessions)),
         ("cluster_connections", 0),
@@ -138,14 +142,14 @@ def clients_info(
         ("watching_clients", len(watched)),
         ("clients_in_timeout_table", sum(wait.deadline_ms is not None for wait in waits)),
         ("total_watched_keys", sum(watched)),
-        ("total_blocking_keys", blocked.count_keys()),
-        ("total_blocking_keys_on_nokey", blocked.count_keys(only_wakes_on_delete=True)),
+        ("total_blocking_keys", blocked.count_blocking_keys()),
+        ("total_blocking_keys_on_nokey", blocked.count_blocking_keys(only_wakes_on_delete=True)),
         *_pause_fields(context, holds),
     ]
 
 
 def _pause_fields(context: NodeContext, holds: RequestHolds) -> Sequence[InfoField]:
-    pause = holds.longest()
+    pause = holds.longest_pause()
     if pause is None:
         return [
             ("paused_reason", "none"),
@@ -156,7 +160,7 @@ def _pause_fields(context: NodeContext, holds: RequestHolds) -> Sequence[InfoFie
     return [
         ("paused_reason", _PAUSE_REASONS.get(reason, reason)),
         ("paused_actions", mode.name.lower()),
-        ("paused_timeout_milliseconds", until_ms - context.clock.steady_ms),
+        ("paused_timeout_milliseconds", until_ms - context.clock.unfrozen_now_ms),
     ]
 
 

@@ -18,7 +18,7 @@ from ..replication.state import Replication
 from ..scripting.scripts import ScriptCache
 from .percentiles import percentile_us
 from .registry import InfoField
-from .traffic import RateMeter, TrafficStats, all_commands
+from .traffic import RateMeter, TrafficStats, all_commands_and_subcommands
 
 _HOT_KEYS_SHOWN = 100
 
@@ -47,7 +47,7 @@ def stats_info(
     """
     databases = context.keyspace.existing_databases()
     stats = context.request_stats
-    replication_stats = replication.figures
+    replication_stats = replication.stats
     tracked_key_count = sum(len(database.replica_volatile_keys or ()) for database in databases)
     return [
         ("total_connections_received", stats.connections_total),
@@ -77,7 +77,7 @@ def stats_info(
         ("total_forks", 0),
         ("migrate_cached_sockets", transfers.count_connections()),
         ("slave_expires_tracked_keys", tracked_key_count),
-        ("active_defrag_hits", context.defrag.moves),
+        ("active_defrag_hits", context.defrag.moved_chunk_count),
         ("active_defrag_misses", 0),
         ("active_defrag_key_hits", 0),
         ("active_defrag_key_misses", 0),
@@ -115,10 +115,10 @@ def _socket_fields(context: NodeContext, loop: Loop) -> Sequence[InfoField]:
 
 
 def _pipeline_fields(loop: Loop) -> Sequence[InfoField]:
-    average = loop.pipelined_requests / loop.pipelines if loop.pipelines else 0
+    average = loop.pipelined_requests / loop.pipeline_count if loop.pipeline_count else 0
     return [
         ("avg_pipeline_length_sum", loop.pipelined_requests),
-        ("avg_pipeline_length_cnt", loop.pipelines),
+        ("avg_pipeline_length_cnt", loop.pipeline_count),
         ("avg_pipeline_length", f"{average:.2f}"),
     ]
 
@@ -133,7 +133,7 @@ def _slowlog_fields(context: NodeContext) -> Sequence[InfoField]:
 
 
 def _acl_denial_fields(accounts: Accounts) -> Sequence[InfoField]:
-    totals = accounts.log.totals
+    totals = accounts.log.denial_counts
     return [
         ("acl_access_denied_auth", totals[DenialReason.AUTH]),
         ("acl_access_denied_cmd", totals[DenialReason.COMMAND]),
@@ -192,24 +192,24 @@ def _miss_ratio_fields(miss_ratio: MissRatioEstimator) -> Sequence[InfoField]:
         ("miss_ratio_curve", ",".join(f"{multiple}={ratio:.4g}" for multiple, ratio in points)),
         ("miss_ratio_lru", f"{curve.lru_miss_ratio:.4g}"),
         ("miss_ratio_floor", f"{curve.ratios[-1]:.4g}"),
-        ("miss_ratio_memory", curve.memory_bytes),
-        ("miss_ratio_reads", curve.reads),
+        ("miss_ratio_memory", curve.current_size_bytes),
+        ("miss_ratio_reads", curve.weighted_read_count),
     ]
 
 
 def _pubsub_fields(pubsub: PubSub) -> Sequence[InfoField]:
     return [
-        ("pubsub_channels", len(pubsub.channels.listeners)),
-        ("pubsub_patterns", len(pubsub.patterns.listeners)),
-        ("pubsubshard_channels", len(pubsub.shard_channels.listeners)),
+        ("pubsub_channels", len(pubsub.channels.subscribers_by_name)),
+        ("pubsub_patterns", len(pubsub.patterns.subscribers_by_name)),
+        ("pubsubshard_channels", len(pubsub.shard_channels.subscribers_by_name)),
     ]
 
 
 def _tracking_fields(tracking: ClientTracking) -> Sequence[InfoField]:
     return [
-        ("tracking_total_keys", len(tracking.table)),
-        ("tracking_total_items", tracking.item_count),
-        ("tracking_total_prefixes", len(tracking.prefixes)),
+        ("tracking_total_keys", len(tracking.readers_by_key)),
+        ("tracking_total_items", tracking.key_reader_pair_count),
+        ("tracking_total_prefixes", len(tracking.sessions_by_prefix)),
     ]
 
 
@@ -230,7 +230,7 @@ def _event_loop_fields(context: NodeContext, traffic: TrafficStats) -> Sequence[
 def commandstats_info(gate: Gate) -> Sequence[InfoField]:
     """Report the call count and run time of each command that has been used."""
     fields: list[InfoField] = []
-    for command in all_commands(gate):
+    for command in all_commands_and_subcommands(gate):
         command_stats = command.statistics
         if not (command_stats.calls or command_stats.rejected or command_stats.failed):
             continue
@@ -257,7 +257,7 @@ def chores_info(context: NodeContext) -> Sequence[InfoField]:
     return [
         (
             f"chore_{chore.name}",
-            f"steps={chore.steps},usec={chore.spent_ns // 1000},"
+            f"steps={chore.step_count},usec={chore.spent_ns // 1000},"
             f"longest_step_usec={chore.longest_step_ns // 1000},backlog={chore.backlog()}",
         )
         for chore in context.chores
@@ -270,7 +270,7 @@ def latencystats_info(context: NodeContext, gate: Gate) -> Sequence[InfoField]:
     if not config.latency_tracking:
         return []
     fields: list[InfoField] = []
-    for command in all_commands(gate):
+    for command in all_commands_and_subcommands(gate):
         histogram = command.statistics.histogram
         if not any(histogram):
             continue
@@ -291,7 +291,9 @@ def _format_without_trailing_zeros(number: float) -> str:
 def hotkeys_info(session: Session, context: NodeContext) -> Sequence[InfoField]:
     """Return the most requested keys that the user may read, escaped to fit on one line each."""
     hottest = context.request_stats.hot_keys.top(_HOT_KEYS_SHOWN)
-    readable = [each for each in hottest if session.account.may_read_key(each[0], session.db.index)]
+    readable = [
+        each for each in hottest if session.acl_user.may_read_key(each[0], session.db.index)
+    ]
     return [
         (f"hotkey_{rank}", f"share={share:.4f},key={repr(key)[2:-1]}")
         for rank, (key, share) in enumerate(readable)

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from ..core import Statistics
+from ..core import CommandStats
 from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
@@ -31,27 +31,27 @@ _MEMORY_MEASURE_INTERVAL_MS: Final = 1000
 class RateMeter:
     """The rate at which a total grows."""
 
-    __slots__ = ("_get_total", "_last_ms", "_last_total", "_samples")
+    __slots__ = ("_get_total", "_last_sample_ms", "_last_total", "_samples")
 
     def __init__(self, total: Callable[[], int], now_ms: int) -> None:
         self._get_total = total
         self._samples: deque[float] = deque([0.0] * _RATE_SAMPLE_COUNT, maxlen=_RATE_SAMPLE_COUNT)
-        self._last_ms = now_ms
+        self._last_sample_ms = now_ms
         self._last_total = 0
 
     def sample(self, now_ms: int) -> None:
         """Record the growth since the last sample."""
         total = self._get_total()
-        elapsed_ms = now_ms - self._last_ms
+        elapsed_ms = now_ms - self._last_sample_ms
         if elapsed_ms > 0:
             self._samples.append(max(0, total - self._last_total) * 1000 / elapsed_ms)
-        self._last_ms = now_ms
+        self._last_sample_ms = now_ms
         self._last_total = total
 
     def restart(self, now_ms: int) -> None:
         """Start again after the total was reset."""
         self._samples.extend([0.0] * _RATE_SAMPLE_COUNT)
-        self._last_ms = now_ms
+        self._last_sample_ms = now_ms
         self._last_total = self._get_total()
 
     @property
@@ -84,11 +84,11 @@ class TrafficStats:
         self._scripts = scripts
         self._persistence = persistence
         self._replication = replication
-        now_ms = context.clock.steady_ms
+        now_ms = context.clock.unfrozen_now_ms
         #: The calls of all commands, and their run time.
-        self._command_totals = Statistics()
-        for command_stats in [command.statistics for command in all_commands(gate)]:
-            command_stats.total = self._command_totals
+        self._command_totals = CommandStats()
+        for command_stats in [command.statistics for command in all_commands_and_subcommands(gate)]:
+            command_stats.all_commands_total = self._command_totals
         self._cpu_us_at_reset = 0
         self.peak_memory_bytes = 0
         #: The Unix time of the peak, in seconds.
@@ -97,8 +97,8 @@ class TrafficStats:
         self.input_rate = RateMeter(lambda: context.request_stats.input_bytes, now_ms)
         self.output_rate = RateMeter(lambda: context.request_stats.output_bytes, now_ms)
         #: Replication traffic: received from the primary, and sent to replicas.
-        self.replication_input_rate = RateMeter(lambda: replication.figures.received_bytes, now_ms)
-        self.replication_output_rate = RateMeter(lambda: replication.figures.sent_bytes, now_ms)
+        self.replication_input_rate = RateMeter(lambda: replication.stats.received_bytes, now_ms)
+        self.replication_output_rate = RateMeter(lambda: replication.stats.sent_bytes, now_ms)
         self.event_loop_cycle_rate = RateMeter(
             lambda: context.request_stats.event_loop_cycles, now_ms
         )
@@ -114,7 +114,7 @@ class TrafficStats:
     def on_tick(self) -> None:
         """Take the samples that are due."""
         self._context.request_stats.event_loop_cycles += 1
-        now_ms = self._context.clock.steady_ms
+        now_ms = self._context.clock.unfrozen_now_ms
         if now_ms >= self._next_sample_ms or now_ms < self._next_sample_ms - _SAMPLE_INTERVAL_MS:
             self._next_sample_ms = now_ms + _SAMPLE_INTERVAL_MS
             for rate in self._rates:
@@ -161,21 +161,21 @@ class TrafficStats:
         self._context.compression.reset_counts()
         self._context.compression.reset_counts()
         self._client_eviction.evicted_count = self._scripts.evicted_count = 0
-        self._replication.figures.reset()
+        self._replication.stats.reset()
         self._persistence.reset_counts()
         self._command_totals.reset()
-        for command in all_commands(self._gate):
+        for command in all_commands_and_subcommands(self._gate):
             command.statistics.reset()
-        if self._gate.slot_use is not None:
-            self._gate.slot_use.reset()
+        if self._gate.slot_stats is not None:
+            self._gate.slot_stats.reset()
         for rate in self._rates:
-            rate.restart(self._context.clock.steady_ms)
+            rate.restart(self._context.clock.unfrozen_now_ms)
 
 
-def all_commands(gate: Gate) -> list[Command]:
+def all_commands_and_subcommands(gate: Gate) -> list[Command]:
     """Return all commands and subcommands of a node."""
     found: list[Command] = []
-    for command in gate.commands.values():
+    for command in gate.commands_by_original_name.values():
         found.append(command)
         found += command.subcommands.values()
     return found

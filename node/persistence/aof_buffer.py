@@ -10,8 +10,13 @@ from ..data.clock import Clock
 from ..data.effects import ConsumerInterest, EffectBatch, PropagationTarget
 from ..data.propagation import CommandStream
 from ..resp.encoder import join_small_chunks
-from .aof_positions import ShardStream, StreamPosition, encode_note_lines, encode_position_line
-from .stored_history import WRITES_LINE_FORMAT, HistoryRecord
+from .aof_positions import (
+    ShardStream,
+    StreamPosition,
+    encode_position_line,
+    encode_shard_record_lines,
+)
+from .stored_history import WRITTEN_OFFSET_LINE_FORMAT, HistoryRecord
 
 
 def timestamp_line(now_s: int) -> bytes:
@@ -24,33 +29,35 @@ class AofBuffer:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self.interest = ConsumerInterest(events=False, on_encoded_commands=self.on_run)
+        self.interest = ConsumerInterest(
+            wants_events=False, on_encoded_commands=self.on_encoded_commands
+        )
         self._command_encoder = CommandStream(PropagationTarget.AOF)
         self._chunks: list[bytes] = []
         #: The size of the pending data.
         self.size_bytes = 0
         #: The number of files started so far.
-        self.file_count = 0
-        #: The total number of bytes that `take` has returned.
-        self.taken_bytes = 0
+        self.started_file_count = 0
+        #: The total number of bytes that `drain` has returned.
+        self.total_drained_bytes = 0
         #: Whether to add a timestamp before the first command of each second.
-        self.has_timestamps = False
+        self.writes_timestamps = False
         self._last_timestamp_s = 0
         #: Set on a member of a durable shard.
-        self.stream: ShardStream | None = None
+        self.shard_stream: ShardStream | None = None
         #: The last stream position that was recorded in the current file.
         self.last_recorded_position: StreamPosition | None = None
         #: The value of `position` right after that line.
-        self._position_line_end = 0
+        self._offset_after_position_line = 0
         #: Set on a cluster node. Returns None while the data doesn't match any history.
         self._get_history: Callable[[], HistoryRecord | None] | None = None
         #: The last history that was recorded in the current file, and the position after it.
         self._last_history: HistoryRecord | None = None
-        self._history_position = 0
+        self._offset_after_history_line = 0
 
     def set_shard_stream(self, stream: ShardStream | None) -> None:
         """Record the positions of a durable shard's stream, or stop doing so if it is None."""
-        self.stream = stream
+        self.shard_stream = stream
 
     def enable_history_recording(self, get_history: Callable[[], HistoryRecord | None]) -> None:
         """Record a cluster node's data history after each batch of commands."""
@@ -60,18 +67,18 @@ class AofBuffer:
         """Start a new file. The selected database and the timestamp must be written again."""
         self._command_encoder.reset_selected_database()
         self._last_timestamp_s = 0
-        self.file_count += 1
+        self.started_file_count += 1
         self.last_recorded_position = self._last_history = None
-        if self.stream is not None:
-            for text in self.stream.serialized_records():
-                self.note(text)
+        if self.shard_stream is not None:
+            for text in self.shard_stream.serialized_records():
+                self.write_annotation(text)
 
     def shard_header(self) -> bytes:
         """Return the shard records and the position, or b"" outside of a durable shard."""
-        if self.stream is None or (position := self.stream.position()) is None:
+        if self.shard_stream is None or (position := self.shard_stream.applied_position()) is None:
             return b""
         return b"".join(
-            map(encode_note_lines, self.stream.serialized_records())
+            map(encode_shard_record_lines, self.shard_stream.serialized_records())
         ) + encode_position_line(position)
 
     def _add(self, data: bytes) -> None:
@@ -79,33 +86,38 @@ class AofBuffer:
         self.size_bytes += len(data)
 
     @property
-    def position(self) -> int:
+    def total_appended_bytes(self) -> int:
         """The total size of all data so far."""
-        return self.taken_bytes + self.size_bytes
+        return self.total_drained_bytes + self.size_bytes
 
     @property
     def is_empty(self) -> bool:
         """Whether no data is pending."""
-        return not self._chunks and self._unrecorded_position() is None
+        return not self._chunks and self._unrecorded_stream_position() is None
 
-    def _unrecorded_position(self) -> StreamPosition | None:
+    def _unrecorded_stream_position(self) -> StreamPosition | None:
         """Return the stream position, or None if it has already been recorded."""
-        if self.stream is None:
+        if self.shard_stream is None:
             return None
-        position = self.stream.position()
+        position = self.shard_stream.applied_position()
         if position != self.last_recorded_position:
             return position
         # A node between shards deletes keys without advancing the stream. Without another position,
         # a restart would discard those deletions as unacknowledged.
-        has_own_commands = self.position != self._position_line_end and not self.stream.has_log
+        has_own_commands = (
+            self.total_appended_bytes != self._offset_after_position_line
+            and not self.shard_stream.has_log
+        )
         return position if has_own_commands else None
 
-    def append_position(self, position: StreamPosition) -> None:
+    def append_stream_position(self, position: StreamPosition) -> None:
         """Record the replication offset that the preceding commands have reached."""
         self.append_history()
         self.last_recorded_position = position
         self._add(encode_position_line(position))
-        self._history_position = self._position_line_end = self.position
+        self._offset_after_history_line = self._offset_after_position_line = (
+            self.total_appended_bytes
+        )
 
     def append_history(self) -> None:
         """Record the history that the preceding commands have reached, unless that is known."""
@@ -114,28 +126,30 @@ class AofBuffer:
         if record is None:
             return
         if last is None or last.lineage != record.lineage or last.shard_id != record.shard_id:
-            self._add(record.line())
+            self._add(record.encode_aof_line())
             # A position only counts at the end of the file.
             self.last_recorded_position = None
-        elif self.stream is None and (last != record or self._history_position != self.position):
-            self._add(WRITES_LINE_FORMAT % record.written_offset)
-        self._last_history, self._history_position = record, self.position
+        elif self.shard_stream is None and (
+            last != record or self._offset_after_history_line != self.total_appended_bytes
+        ):
+            self._add(WRITTEN_OFFSET_LINE_FORMAT % record.last_write_offset)
+        self._last_history, self._offset_after_history_line = record, self.total_appended_bytes
 
-    def note(self, text: bytes) -> None:
+    def write_annotation(self, text: bytes) -> None:
         """Add a note about the stream."""
-        self._add(encode_note_lines(text))
+        self._add(encode_shard_record_lines(text))
 
     def on_effects(self, batch: EffectBatch) -> None:
         """Add the effects of a command, transaction or script."""
         if chunks := self._command_encoder.encode(batch):
-            if self.has_timestamps:
+            if self.writes_timestamps:
                 self._append_timestamp()
             self._chunks += chunks
             self.size_bytes += sum(map(len, chunks))
 
-    def on_run(self, database: int, encoded: bytes) -> None:
+    def on_encoded_commands(self, database: int, encoded: bytes) -> None:
         """Add a batch of independent, already encoded commands."""
-        if self.has_timestamps:
+        if self.writes_timestamps:
             self._append_timestamp()
         self._add(self._command_encoder.prepend_select(database, encoded))
 
@@ -145,15 +159,15 @@ class AofBuffer:
             self._last_timestamp_s = now_s
             self._add(timestamp_line(now_s))
 
-    def take(self) -> list[bytes]:
+    def drain(self) -> list[bytes]:
         """Return and clear the pending data. It is in one piece, unless it has large values."""
         if self._get_history is not None:
             self.append_history()
-        if (position := self._unrecorded_position()) is not None:
-            self.append_position(position)
+        if (position := self._unrecorded_stream_position()) is not None:
+            self.append_stream_position(position)
         chunks, self._chunks = self._chunks, []
         if len(chunks) > 1:
             chunks = join_small_chunks(chunks)
-        self.taken_bytes += self.size_bytes
+        self.total_drained_bytes += self.size_bytes
         self.size_bytes = 0
         return chunks

@@ -15,9 +15,9 @@ from typing import Final, NamedTuple, Protocol
 
 _OFFSET_LINE_PREFIX: Final = b"#OFFSET:"
 #: Long notes are split into #PART lines, followed by a final #NOTE line.
-_PART_LINE_PREFIX: Final = b"#PART:"
+_NOTE_CONTINUATION_PREFIX: Final = b"#PART:"
 _NOTE_LINE_PREFIX: Final = b"#NOTE:"
-_NOTE_PART_BYTES: Final = 900
+_NOTE_BYTES_PER_LINE: Final = 900
 _REPLID_BYTES: Final = 40
 #: Longer numbers might not fit in 63 bits.
 _OFFSET_DIGITS_MAX: Final = 18
@@ -26,10 +26,10 @@ _OFFSET_DIGITS_MAX: Final = 18
 class StreamPosition(NamedTuple):
     """A position in a replication stream."""
 
-    identity: bytes
+    replication_id: bytes
     offset: int
     #: The database that the stream has selected.
-    database: int
+    selected_db: int
 
 
 class ShardStream(Protocol):
@@ -39,13 +39,13 @@ class ShardStream(Protocol):
     def has_log(self) -> bool:
         """Whether the node has a shard's log, rather than waiting to join or create a shard."""
 
-    def position(self) -> StreamPosition | None:
+    def applied_position(self) -> StreamPosition | None:
         """Return the position executed so far, or None in the middle of executing a part."""
 
     def serialized_records(self) -> Sequence[bytes]:
         """Return the notes to write at the start of a new file."""
 
-    def on_written(self, offset: int) -> None:
+    def on_aof_written(self, offset: int) -> None:
         """Record that the file contains the stream up to this offset."""
 
 
@@ -53,20 +53,21 @@ def encode_position_line(position: StreamPosition) -> bytes:
     """Encode a position as an AOF line."""
     return b"%b%b:%d:%d\r\n" % (
         _OFFSET_LINE_PREFIX,
-        position.identity,
+        position.replication_id,
         position.offset,
-        position.database,
+        position.selected_db,
     )
 
 
-def encode_note_lines(note: bytes) -> bytes:
+def encode_shard_record_lines(note: bytes) -> bytes:
     """Encode a note as one or more AOF lines."""
     parts = [
-        note[start : start + _NOTE_PART_BYTES] for start in range(0, len(note), _NOTE_PART_BYTES)
+        note[start : start + _NOTE_BYTES_PER_LINE]
+        for start in range(0, len(note), _NOTE_BYTES_PER_LINE)
     ]
     *first, last = parts or [b""]
     return (
-        b"".join([_PART_LINE_PREFIX + part + b"\r\n" for part in first])
+        b"".join([_NOTE_CONTINUATION_PREFIX + part + b"\r\n" for part in first])
         + _NOTE_LINE_PREFIX
         + last
         + b"\r\n"
@@ -87,7 +88,7 @@ def parse_position_line(line: bytes) -> StreamPosition | None:
     return StreamPosition(replid, *map(int, numbers))
 
 
-def position_from_metadata(metadata: Mapping[bytes, bytes]) -> StreamPosition | None:
+def position_from_rdb_aux_fields(metadata: Mapping[bytes, bytes]) -> StreamPosition | None:
     """Return the position stored in a snapshot's metadata, if any."""
     database = metadata.get(b"repl-stream-db", b"")
     fields = metadata.get(b"repl-id", b""), metadata.get(b"repl-offset", b""), database
@@ -110,12 +111,12 @@ class PositionReader:
     def __init__(self, *, is_member: bool = True) -> None:
         self._is_durable_member = is_member
         #: Whether the AOF was written by a member of a durable shard.
-        self.has_notes = False
-        self.position: StreamPosition | None = None
+        self.has_shard_records = False
+        self.last_stream_position: StreamPosition | None = None
         #: The notes before that position.
-        self.notes: list[bytes] = []
-        self._note_parts: list[bytes] = []
-        self._pending_notes: list[bytes] = []
+        self.shard_records: list[bytes] = []
+        self._partial_record_lines: list[bytes] = []
+        self._pending_shard_records: list[bytes] = []
         #: Commands that aren't followed by a position yet.
         self._pending_commands: list[list[bytes]] = []
 
@@ -124,7 +125,7 @@ class PositionReader:
         """Whether anything follows the last position."""
         return bool(self._pending_commands)
 
-    def take(self, entries: list[list[bytes]]) -> list[list[bytes]]:
+    def feed_entries(self, entries: list[list[bytes]]) -> list[list[bytes]]:
         """Add commands and `#` lines (as a single argument). Return the commands to execute."""
         ready: list[list[bytes]] = []
         for args in entries:
@@ -132,20 +133,20 @@ class PositionReader:
             if line[:1] != b"#" or len(args) > 1:
                 self._pending_commands.append(args)
             elif self._is_durable_member and (position := parse_position_line(line)) is not None:
-                self.position = position
-                self.notes += self._pending_notes
-                self._pending_notes.clear()
+                self.last_stream_position = position
+                self.shard_records += self._pending_shard_records
+                self._pending_shard_records.clear()
                 ready += self._pending_commands
                 self._pending_commands.clear()
-            elif line.startswith(_PART_LINE_PREFIX):
-                self._note_parts.append(line.removeprefix(_PART_LINE_PREFIX))
+            elif line.startswith(_NOTE_CONTINUATION_PREFIX):
+                self._partial_record_lines.append(line.removeprefix(_NOTE_CONTINUATION_PREFIX))
             elif line.startswith(_NOTE_LINE_PREFIX):
-                self.has_notes = True
-                self._pending_notes.append(
-                    b"".join(self._note_parts) + line.removeprefix(_NOTE_LINE_PREFIX)
+                self.has_shard_records = True
+                self._pending_shard_records.append(
+                    b"".join(self._partial_record_lines) + line.removeprefix(_NOTE_LINE_PREFIX)
                 )
-                self._note_parts.clear()
-        if self.position is None:
+                self._partial_record_lines.clear()
+        if self.last_stream_position is None:
             # This part of the file predates the shard.
             ready += self._pending_commands
             self._pending_commands.clear()
@@ -153,6 +154,6 @@ class PositionReader:
 
     def discard_pending(self) -> None:
         """Discard everything after the last position."""
-        self._note_parts.clear()
-        self._pending_notes.clear()
+        self._partial_record_lines.clear()
+        self._pending_shard_records.clear()
         self._pending_commands.clear()

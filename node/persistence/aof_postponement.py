@@ -14,9 +14,9 @@ from .status import Persistence
 #: A write that takes this long during an fsync is considered blocked by the fsync.
 BLOCKED_WRITE_THRESHOLD_MS: Final = 50
 #: How long to keep postponing writes after a blocked write, before testing the disk again.
-POSTPONE_PERIOD_S: Final = 60.0
+KEEP_POSTPONING_FOR_S: Final = 60.0
 #: The longest time that a write is postponed.
-POSTPONED_MAX_S: Final = 2.0
+WRITE_DELAY_MAX_S: Final = 2.0
 
 
 class AofWritePostponer:
@@ -34,7 +34,7 @@ class AofWritePostponer:
             return False
         if self._postponed_since_s is None:
             self._postponed_since_s = now_s
-        if now_s - self._postponed_since_s < POSTPONED_MAX_S:
+        if now_s - self._postponed_since_s < WRITE_DELAY_MAX_S:
             return True
         self._state.delayed_fsyncs += 1
         self._log.notice(
@@ -43,16 +43,16 @@ class AofWritePostponer:
         )
         return False
 
-    def end(self) -> None:
+    def on_postponed_data_written(self) -> None:
         """Record that all postponed data has been written."""
         self._postponed_since_s = None
 
-    def on_write(self, duration_ms: int, now_s: float) -> None:
+    def record_write_during_fsync(self, duration_ms: int, now_s: float) -> None:
         """Record the duration of a write during an fsync."""
         if duration_ms >= BLOCKED_WRITE_THRESHOLD_MS:
-            self._postpone_until_s = now_s + POSTPONE_PERIOD_S
+            self._postpone_until_s = now_s + KEEP_POSTPONING_FOR_S
             self._log.notice(
                 f"An fsync blocked a write to the AOF for {duration_ms} ms. For "
-                f"{POSTPONE_PERIOD_S:.0f} seconds, writes are postponed during fsyncs, and a crash "
-                f"can lose the last {POSTPONED_MAX_S:.0f} seconds."
+                f"{KEEP_POSTPONING_FOR_S:.0f} seconds, writes are postponed during fsyncs, and a "
+                f"crash can lose the last {WRITE_DELAY_MAX_S:.0f} seconds."
             )

@@ -25,7 +25,7 @@ class DataFiles(Protocol):
         are configured.
         """
 
-    def reload(self, flush: bool, save: bool, merge: bool) -> bool:
+    def reload_snapshot(self, flush: bool, save: bool, merge: bool) -> bool:
         """Reload the snapshot, optionally flushing or saving first, or replacing old keys."""
 
     def reload_aof(self) -> bool:
@@ -43,7 +43,7 @@ class DataFiles(Protocol):
     def aof_buffer_bytes(self) -> int:
         """Return the size of the pending AOF data."""
 
-    def aof_position(self) -> int:
+    def aof_total_appended_bytes(self) -> int:
         """Return the total size of all data ever added to the AOF."""
 
 
@@ -69,7 +69,7 @@ class NoFiles:
         """Return False if a snapshot is required, unless the shutdown is forced."""
         return not save or force
 
-    def reload(self, flush: bool, save: bool, merge: bool) -> bool:
+    def reload_snapshot(self, flush: bool, save: bool, merge: bool) -> bool:
         """Return False, because there is no snapshot."""
         return False
 
@@ -77,4 +77,4 @@ class NoFiles:
         """Return 0, because there is no AOF."""
         return 0
 
-    aof_position = aof_buffer_bytes
+    aof_total_appended_bytes = aof_buffer_bytes

@@ -28,30 +28,30 @@ class LoadingState:
         #: Called when loading has ended.
         self.end_listeners: list[Callable[[], None]] = []
         #: The source, for the log: a path, or `primary`.
-        self.source = ""
+        self.source_description = ""
         self.started_ms = 0
         self.total_bytes = 0
         self.loaded_bytes = 0
         #: The results of the last snapshot that was loaded.
         self.keys_loaded = 0
         self.keys_expired = 0
-        self.snapshot_memory_bytes = 0
+        self.snapshot_creator_memory_bytes = 0
 
-    def begin(self, total_bytes: int, source: str) -> None:
+    def start_offset(self, total_bytes: int, source: str) -> None:
         """Start loading and reject commands that need the data; `total_bytes` is 0 if unknown."""
         self.is_active = True
-        self.source = source
+        self.source_description = source
         self.started_ms = self._context.clock.now_ms
         self.total_bytes = total_bytes
         self.loaded_bytes = 0
-        self._context.clock.load(True)
+        self._context.clock.set_loading(True)
         self._gate.set_check(CheckStep.LOADING, self._check_command_allowed)
 
-    def start_async(self, total_bytes: int) -> None:
+    def begin_async_loading(self, total_bytes: int) -> None:
         """Start loading in the background, and continue to serve the current data."""
-        self.begin(total_bytes, "primary")
+        self.start_offset(total_bytes, "primary")
         self.is_active = False
-        self._context.clock.load(False)
+        self._context.clock.set_loading(False)
         self.is_async_loading = True
 
     def _check_command_allowed(self, session: Session, command: Command, args: list[bytes]) -> None:
@@ -73,7 +73,7 @@ class LoadingState:
     def end(self) -> None:
         """End loading, whether it succeeded or not."""
         self.is_active = self.is_async_loading = False
-        self._context.clock.load(False)
+        self._context.clock.set_loading(False)
         self._gate.set_check(CheckStep.LOADING, None)
         for listener in self.end_listeners:
             listener()
@@ -89,7 +89,7 @@ class LoadingState:
         return [
             ("loading_start_time", self.started_ms // 1000),
             ("loading_total_bytes", self.total_bytes),
-            ("loading_rdb_used_mem", self.snapshot_memory_bytes),
+            ("loading_rdb_used_mem", self.snapshot_creator_memory_bytes),
             ("loading_loaded_bytes", self.loaded_bytes),
             ("loading_loaded_perc", f"{percentage:.2f}"),
             ("loading_eta_seconds", eta_s),

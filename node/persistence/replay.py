@@ -42,12 +42,12 @@ class CommandReplayer:
     ) -> None:
         self._context = context
         self._gate = gate
-        self._commands = gate.commands
+        self._commands = gate.commands_by_original_name
         self._clock = context.clock
         self._effects = context.keyspace.effects
-        self._packer = context.keyspace.packer
+        self._value_packer = context.keyspace.packer
         self._is_from_primary = kind is ClientKind.MASTER
-        self.session = clients.new_session(gate.classify, accounts.node)
+        self.session = clients.new_session(gate.update_needs_gate, accounts.internal_user)
         self.session.kind = kind
         self.session.may_block = False
         #: The queued commands of an incomplete transaction.
@@ -63,7 +63,7 @@ class CommandReplayer:
         """Run a command, or queue it until EXEC."""
         name = args[0].upper()
         try:
-            command = self._find(name, args)
+            command = self._lookup_command(name, args)
         except ReplayError as failure:
             if not self._is_from_primary or self._is_failure_fatal():
                 raise
@@ -74,16 +74,16 @@ class CommandReplayer:
                 raise ReplayError("MULTI inside MULTI")
             self._transaction_queue = []
         elif name == b"EXEC":
-            self._exec()
+            self._run_queued_transaction()
         elif self._transaction_queue is not None:
             self._transaction_queue.append((command, args))
         else:
             self._run(command, args)
-            if self._effects.observed:
+            if self._effects.has_consumers:
                 self._deliver_effects()
-        if self._transaction_queue is None and self._packer.backlog():
+        if self._transaction_queue is None and self._value_packer.backlog():
             # Chores don't run while a file is loading, so do the packing here.
-            self._packer.step(lambda: False)
+            self._value_packer.step(lambda: False)
 
     def commands_to_run(self, args: list[bytes]) -> list[tuple[Command, list[bytes]]]:
         """Return the requests that `apply(args)` would run immediately."""
@@ -91,18 +91,18 @@ class CommandReplayer:
         if self._transaction_queue is not None:
             return self._transaction_queue if name == b"EXEC" else []
         try:
-            return [(self._find(name, args), args)]
+            return [(self._lookup_command(name, args), args)]
         except ReplayError:
             return []  # `apply` reports the error.
 
-    def _find(self, name: bytes, args: list[bytes]) -> Command:
+    def _lookup_command(self, name: bytes, args: list[bytes]) -> Command:
         """Return the command to run. Raise ReplayError if it is unknown."""
         command = self._commands.get(name)
         if command is None:
             raise ReplayError(f"Unknown command '{args[0].decode('latin-1')}'")
         if command.subcommands:
             try:
-                command = self._gate.resolve(command, args)
+                command = self._gate.resolve_subcommand(command, args)
             except CommandError as failure:
                 raise ReplayError(failure.text.decode("latin-1")) from None
         if not command.min_args <= len(args) <= command.max_args:
@@ -121,19 +121,19 @@ class CommandReplayer:
         """Drop an incomplete transaction; none of it is applied."""
         self._transaction_queue = None
 
-    def _exec(self) -> None:
+    def _run_queued_transaction(self) -> None:
         queue, self._transaction_queue = self._transaction_queue, None
         if queue is None:
             raise ReplayError("EXEC without MULTI")
         effects = self._effects
-        effects.depth += 1
+        effects.nesting_depth += 1
         try:
             for command, args in queue:
                 self._context.compression.compress_if_over_limit()
                 self._run(command, args)
         finally:
-            effects.depth -= 1
-        if effects.observed:
+            effects.nesting_depth -= 1
+        if effects.has_consumers:
             self._deliver_effects()
 
     def _run(self, command: Command, args: Sequence[bytes]) -> None:
@@ -143,7 +143,7 @@ class CommandReplayer:
         database = session.db.index
         request = list(args)
         clock = self._clock
-        started_ns = self._context.timer()
+        started_ns = self._context.timer_ns()
         clock.is_replaying = True
         is_failure = False
         try:
@@ -163,13 +163,13 @@ class CommandReplayer:
         finally:
             clock.is_replaying = False
         if self._is_from_primary:
-            elapsed_ns = self._context.timer() - started_ns
-            command.statistics.count_run(elapsed_ns, 1)
-            if self._gate.slot_use is not None:
-                self._gate.slot_use.note(command, args, elapsed_ns, 0)
+            elapsed_ns = self._context.timer_ns() - started_ns
+            command.statistics.record_calls(elapsed_ns, 1)
+            if self._gate.slot_stats is not None:
+                self._gate.slot_stats.record_request(command, args, elapsed_ns, 0)
         if session.outbox:
             session.outbox.clear()
-        if effects.observed:
+        if effects.has_consumers:
             effects.finish_command(database, request, dirty_before)
         if is_failure and self._is_failure_fatal():
             raise ReplayError(f"Command '{command.full_name}' failed")

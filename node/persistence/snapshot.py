@@ -23,7 +23,7 @@ from typing import Any, Final
 from attrs import define
 
 from ..core import Store
-from ..core.store.saving import Item
+from ..core.store.saving import SnapshotItem
 from ..data.database import Database
 from ..data.effects import Effects
 from ..dispatch.context import NodeContext
@@ -35,10 +35,10 @@ from .spool import Spool, SpoolSection
 #: Values larger than this are written in pieces.
 LARGE_VALUE_BYTES: Final = 128 * 1024
 #: The cursor pauses while this many bytes are waiting for the reader.
-UNREAD_BYTES_MAX: Final = 1024 * 1024
+SPOOL_UNREAD_BYTES_MAX: Final = 1024 * 1024
 #: Limit on the total size of deleted values waiting to be written. For values larger than this, the
 #: limit is about two values.
-_RETAINED_BYTES_MAX: Final = 4 * 1024 * 1024
+_RETAINED_DELETED_BYTES_MAX: Final = 4 * 1024 * 1024
 
 
 @define(eq=False)
@@ -46,14 +46,14 @@ class _LargeValue:
     """A value that is written in pieces."""
 
     #: The index of the value's database in the file.
-    index: int
+    database_index: int
     key: bytes
     value: Any
     chunks: Iterator[bytes]
     size_bytes: int
-    section: SpoolSection | None = None
+    spool_section: SpoolSection | None = None
     #: Whether the value is kept in memory only for the snapshot.
-    is_retained: bool = False
+    is_retained_for_snapshot: bool = False
 
 
 class _DatabaseSaver:
@@ -63,58 +63,67 @@ class _DatabaseSaver:
         self._snapshot = snapshot
         self.database = database
         #: The number of the database in the file; SWAPDB doesn't change it.
-        self.index = index
-        self.texts = snapshot.layout.texts
+        self.database_index = index
+        self.long_string_encoder = snapshot.layout.string_encoding
         #: Maps each slot that may have unsaved keys to the cursor's position in it.
-        self.slots: dict[int, int] = {}
+        self.cursor_by_unsaved_slot: dict[int, int] = {}
         #: Whether the keys were flushed, so that only the snapshot uses this database.
         self.is_flushed = False
         self._flushed_keys_saver: _DatabaseSaver | None = None
         database.saver = self
-        snapshot.savers.append(self)
+        snapshot.database_savers.append(self)
 
-    def on_string(self, encoded: bytes) -> None:
-        self._snapshot.write(self.index, encoded, 1)
+    def on_encoded_string_key(self, encoded: bytes) -> None:
+        self._snapshot.append_encoded_keys(self.database_index, encoded, 1)
 
-    def on_item(self, item: Item, may_change: bool) -> None:
-        self._snapshot.preserve(self, item, may_change)
+    def on_item(self, item: SnapshotItem, may_change: bool) -> None:
+        self._snapshot.save_key_before_change(self, item, may_change)
 
-    def on_removing(self, slots: list[int] | None) -> None:
+    def on_emptying_slots(self, slots: list[int] | None) -> None:
         database = self.database
-        if slots is None and self.slots:
+        if slots is None and self.cursor_by_unsaved_slot:
             holder = self._create_flushed_keys_saver()
-            Store.exchange(holder.database, database)
-            holder.slots, self.slots = self.slots, {}
-            self._snapshot.queue_for_inspection(holder, holder.slots)
+            Store.swap_keys_with(holder.database, database)
+            holder.cursor_by_unsaved_slot, self.cursor_by_unsaved_slot = (
+                self.cursor_by_unsaved_slot,
+                {},
+            )
+            self._snapshot.queue_for_version_scan(holder, holder.cursor_by_unsaved_slot)
         for slot in slots or ():
-            if slot in self.slots:
+            if slot in self.cursor_by_unsaved_slot:
                 holder = self._flushed_keys_saver or self._create_flushed_keys_saver()
-                if holder.database.saver is None or not holder.database.can_adopt(slot, database):
+                if holder.database.saver is None or not holder.database.can_adopt_slot(
+                    slot, database
+                ):
                     holder = self._create_flushed_keys_saver()
                 holder.database.adopt_slot(slot, database)
 
     def _create_flushed_keys_saver(self) -> "_DatabaseSaver":
         """Create a hidden database to hold flushed keys."""
-        database = self._snapshot.keyspace.new_database(self.index, Effects())
-        database.measure(self.database.tracks_collection_sizes)
-        holder = self._flushed_keys_saver = _DatabaseSaver(self._snapshot, database, self.index)
+        database = self._snapshot.keyspace.new_database(self.database_index, Effects())
+        database.set_collection_accounting(self.database.tracks_collection_sizes)
+        holder = self._flushed_keys_saver = _DatabaseSaver(
+            self._snapshot, database, self.database_index
+        )
         holder.is_flushed = True
         return holder
 
-    def on_moving(self, slot: int, target: Database) -> None:
-        if slot not in self.slots:
+    def on_moving_slot(self, slot: int, target: Database) -> None:
+        if slot not in self.cursor_by_unsaved_slot:
             return
-        start = self.slots.pop(slot)
-        saver = target.saver or _DatabaseSaver(self._snapshot, target, self.index)
+        start = self.cursor_by_unsaved_slot.pop(slot)
+        saver = target.saver or _DatabaseSaver(self._snapshot, target, self.database_index)
         assert isinstance(saver, _DatabaseSaver)
-        if saver.index == self.index and target.can_adopt(slot, self.database):
-            saver.slots[slot] = start
-            self._snapshot.queue_for_inspection(saver, [slot])
+        if saver.database_index == self.database_index and target.can_adopt_slot(
+            slot, self.database
+        ):
+            saver.cursor_by_unsaved_slot[slot] = start
+            self._snapshot.queue_for_version_scan(saver, [slot])
         else:
             for key in self.database.keys_of_slot(slot):
-                self.database.preserve_key(key)
+                self.database.save_key_before_change(key)
 
-    def on_exchanged(self, other: Database) -> None:
+    def on_stores_swapped(self, other: Database) -> None:
         self.database = other
 
 
@@ -134,13 +143,13 @@ class Snapshot:
         self._context, self.keyspace = context, context.keyspace
         self.layout, self.spool = layout, spool
         self._large_value_bytes = large_value_bytes
-        self.savers: list[_DatabaseSaver] = []
+        self.database_savers: list[_DatabaseSaver] = []
         self._large_values: list[_LargeValue] = []
         #: The large values whose keys are still unsaved, indexed by `id(value)`.
         self._unsaved_large_values: dict[int, _LargeValue] = {}
         #: Callbacks to run once a value is safe to modify. These values are written first.
         self._resume_callbacks: dict[_LargeValue, list[Callable[[], None]]] = {}
-        self._retained_bytes = 0
+        self._retained_deleted_value_bytes = 0
         #: The database of the keys at the end of the spool.
         self._selected_db = -1
         self.keys_total = self.keys_done = 0
@@ -150,34 +159,41 @@ class Snapshot:
         #: The exception that aborted the snapshot, if any.
         self.failure: Exception | None = None
         #: Whether `take` has returned everything.
-        self.is_complete = False
+        self.is_fully_read = False
         #: The slots whose values the layout must inspect before it can choose the file signature.
-        self._uninspected_slots: list[tuple[_DatabaseSaver, list[int]]] = []
-        self._inspection = self._inspect_unsaved_values()
-        self._signature_section: SpoolSection | None = spool.reserve()
-        spool.add(layout.head(self.keyspace.existing_databases()))
-        for database in (*self.keyspace.existing_databases(), *self.keyspace.staged_databases):
+        self._slots_to_scan_for_version: list[tuple[_DatabaseSaver, list[int]]] = []
+        self._version_scan = self._scan_values_for_version()
+        self._signature_section: SpoolSection | None = spool.reserve_section()
+        spool.add(layout.encode_metadata_and_functions(self.keyspace.existing_databases()))
+        for database in (
+            *self.keyspace.existing_databases(),
+            *self.keyspace.import_staging_databases,
+        ):
             assert database.saver is None, "the previous snapshot has not ended"
             if count := database.key_count():
-                self.write(database.index, layout.sizes(count, database.volatile_key_count), 0)
+                self.append_encoded_keys(
+                    database.index, layout.encode_size_hint(count, database.volatile_key_count), 0
+                )
                 self.keys_total += count
                 saver = _DatabaseSaver(self, database, database.index)
-                saver.slots = dict.fromkeys(reversed(database.non_empty_slots()), 0)
+                saver.cursor_by_unsaved_slot = dict.fromkeys(
+                    reversed(database.non_empty_slots()), 0
+                )
                 database.begin_saving()
-                self.queue_for_inspection(saver, saver.slots)
+                self.queue_for_version_scan(saver, saver.cursor_by_unsaved_slot)
 
     @property
-    def is_iterating(self) -> bool:
+    def has_keys_left(self) -> bool:
         """Whether there are keys left to encode or, after `abort`, to skip."""
-        return bool(self.savers or self._large_values or self._signature_section)
+        return bool(self.database_savers or self._large_values or self._signature_section)
 
     @property
-    def flushed_bytes(self) -> int:
+    def unsaved_flushed_key_bytes(self) -> int:
         """The memory of the flushed keys that remain to be written. Only known with `maxmemory`."""
-        return sum(each.database.used_bytes for each in self.savers if each.is_flushed)
+        return sum(each.database.used_bytes for each in self.database_savers if each.is_flushed)
 
     @property
-    def is_awaited(self) -> bool:
+    def has_waiting_clients(self) -> bool:
         """Whether a client is waiting for a value to be written."""
         return bool(self._resume_callbacks)
 
@@ -194,107 +210,112 @@ class Snapshot:
             return True
 
     def _step(self) -> bool:
-        if self._resume_callbacks or self._retained_bytes:
+        if self._resume_callbacks or self._retained_deleted_value_bytes:
             # Don't wait for the reader, as that would delay a client or tie up memory.
-            retained = (each for each in self._large_values if each.is_retained)
+            retained = (each for each in self._large_values if each.is_retained_for_snapshot)
             self._write_next_chunk(next(iter(self._resume_callbacks or retained)))
         elif self._signature_section is not None:
-            if not next(self._inspection, False):
-                self.spool.add(self.layout.signature(), self._signature_section)
-                self.spool.close(self._signature_section)
+            if not next(self._version_scan, False):
+                self.spool.add(self.layout.encode_signature(), self._signature_section)
+                self.spool.close_section(self._signature_section)
                 self._signature_section = None
-        elif not (self.savers or self._large_values) or self._should_wait_for_reader():
+        elif not (self.database_savers or self._large_values) or self._should_wait_for_reader():
             return False
         elif self._large_values:
             self._write_next_chunk(self._large_values[0])
         else:
-            self._advance_cursor(self.savers[-1])
+            self._advance_cursor(self.database_savers[-1])
         return True
 
     def _should_wait_for_reader(self) -> bool:
-        return self.spool.has_ready_bytes(UNREAD_BYTES_MAX) and not any(
-            each.is_flushed for each in self.savers
+        return self.spool.has_ready_bytes(SPOOL_UNREAD_BYTES_MAX) and not any(
+            each.is_flushed for each in self.database_savers
         )
 
-    def queue_for_inspection(self, saver: _DatabaseSaver, slots: Iterable[int]) -> None:
+    def queue_for_version_scan(self, saver: _DatabaseSaver, slots: Iterable[int]) -> None:
         """Queue slots so that the layout inspects their unsaved values, also after a move."""
-        if self._signature_section is not None and self.layout.needs_value_scan(saver.database):
-            self._uninspected_slots.append((saver, [*slots]))
+        if self._signature_section is not None and self.layout.version_depends_on_values(
+            saver.database
+        ):
+            self._slots_to_scan_for_version.append((saver, [*slots]))
 
-    def _inspect_unsaved_values(self) -> Iterator[bool]:
-        """Pass unsaved values to the layout. `_encode` passes those saved in the meantime."""
-        while self._uninspected_slots:
-            saver, slots = self._uninspected_slots.pop()
+    def _scan_values_for_version(self) -> Iterator[bool]:
+        """Pass unsaved values to the layout.
+
+        `_write_or_queue_key` passes those saved in the meantime.
+        """
+        while self._slots_to_scan_for_version:
+            saver, slots = self._slots_to_scan_for_version.pop()
             for slot in slots:
                 start: int | None = None
                 while start != 0:
                     values, start = saver.database.unsaved_values(slot, start or 0)
                     for value in values:
-                        self.layout.inspect_value(value)
+                        self.layout.raise_version_for_value(value)
                     yield True
 
     def _advance_cursor(self, saver: _DatabaseSaver) -> None:
         database = saver.database
-        if not saver.slots:
+        if not saver.cursor_by_unsaved_slot:
             self._finish_database(saver)
             return
         # Unlike `reversed`, `popitem` doesn't have to scan past deleted entries.
-        slot, start = saver.slots.popitem()
-        saver.slots[slot] = start
+        slot, start = saver.cursor_by_unsaved_slot.popitem()
+        saver.cursor_by_unsaved_slot[slot] = start
         next_cursor = self._save_next_keys(saver, slot, start)
         # A key that is written in pieces remains unsaved, so its slot must remain listed.
         if next_cursor or self._unsaved_large_values:
-            saver.slots[slot] = next_cursor or start
+            saver.cursor_by_unsaved_slot[slot] = next_cursor or start
             return
-        del saver.slots[slot]
+        del saver.cursor_by_unsaved_slot[slot]
         if saver.is_flushed:
-            self._context.garbage.take(database.take_slots([slot]))
+            self._context.lazy_free.enqueue_removed_keys(database.take_slots([slot]))
 
     def _finish_database(self, saver: _DatabaseSaver) -> None:
         database = saver.database
-        self.savers.remove(saver)
+        self.database_savers.remove(saver)
         database.saver = None
         if saver.is_flushed:
-            self._context.garbage.take(database.take_slots())
+            self._context.lazy_free.enqueue_removed_keys(database.take_slots())
 
     def _save_next_keys(self, saver: _DatabaseSaver, slot: int, start: int) -> int:
         database = saver.database
         if self.is_aborted:
-            return database.skip_keys(slot, start)
+            return database.mark_batch_saved(slot, start)
         strings, count, others, next_cursor = database.save_keys(
-            slot, start, saver.texts, self.chunk_bytes, True
+            slot, start, saver.long_string_encoder, self.chunk_bytes, True
         )
         if count:
-            self.write(saver.index, strings, count)
+            self.append_encoded_keys(saver.database_index, strings, count)
         for item in others:
-            if self._encode(saver, item) is None:
+            if self._write_or_queue_key(saver, item) is None:
                 database.mark_saved(item[0])
         return next_cursor
 
     # --- writing ---------------------------------------------------------------------------------
 
-    def write(self, index: int, encoded: bytes, key_count: int) -> None:
+    def append_encoded_keys(self, index: int, encoded: bytes, key_count: int) -> None:
         """Append encoded keys of a database to the spool."""
         if self.is_aborted:
             return
         if index != self._selected_db:
             self._selected_db = index
-            self.spool.add(self.layout.select(index))
+            self.spool.add(self.layout.encode_select_db(index))
         self.spool.add(encoded)
         self.keys_done += key_count
 
-    def _encode(self, saver: _DatabaseSaver, item: Item) -> _LargeValue | None:
+    def _write_or_queue_key(self, saver: _DatabaseSaver, item: SnapshotItem) -> _LargeValue | None:
         """Write or queue a key. Return its entry if it is large and mutable, and so unsaved."""
         key, value, _ = item
         if id(value) in self._unsaved_large_values:
             return self._unsaved_large_values[id(value)]
         if self._signature_section is not None:
-            self.layout.inspect_value(value)
+            self.layout.raise_version_for_value(value)
         chunks, size_bytes = self.layout.encode_key_chunks(saver.database, item), value_size(value)
         if size_bytes <= self._large_value_bytes:
-            self.write(saver.index, b"".join(chunks), 1)
+            self.append_encoded_keys(saver.database_index, b"".join(chunks), 1)
             return None
-        large = _LargeValue(saver.index, key, value, iter(chunks), size_bytes)
+        large = _LargeValue(saver.database_index, key, value, iter(chunks), size_bytes)
         self._large_values.append(large)
         if not _is_mutable(saver.database, key, value):
             self._retain_value(large)
@@ -305,97 +326,101 @@ class Snapshot:
     def _retain_value(self, large: _LargeValue) -> None:
         """Keep a value that can no longer change for later, or write it now if over the limit."""
         self._unsaved_large_values.pop(id(large.value), None)
-        is_over_limit = self._retained_bytes >= max(_RETAINED_BYTES_MAX, large.size_bytes)
-        large.is_retained = True
-        self._retained_bytes += large.size_bytes
+        is_over_limit = self._retained_deleted_value_bytes >= max(
+            _RETAINED_DELETED_BYTES_MAX, large.size_bytes
+        )
+        large.is_retained_for_snapshot = True
+        self._retained_deleted_value_bytes += large.size_bytes
         if is_over_limit:
             self._write_remaining_chunks(large)
 
     def _write_next_chunk(self, large: _LargeValue) -> bool:
         """Write the next piece of a value. Return False once the value is complete."""
-        if large.section is None:
-            self.write(large.index, b"", 0)
-            large.section = self.spool.reserve()
+        if large.spool_section is None:
+            self.append_encoded_keys(large.database_index, b"", 0)
+            large.spool_section = self.spool.reserve_section()
         chunk = next(large.chunks, None)
         if chunk is not None:
-            self.spool.add(chunk, large.section)
+            self.spool.add(chunk, large.spool_section)
             return True
-        self.spool.close(large.section)
+        self.spool.close_section(large.spool_section)
         self.keys_done += 1
-        self._release(large)
+        self._release_large_value(large)
         return False
 
     def _write_remaining_chunks(self, large: _LargeValue) -> None:
         """Write the rest of a value immediately, blocking all clients."""
-        started_ns = self._context.timer()
+        started_ns = self._context.timer_ns()
         while self._write_next_chunk(large):
             pass
-        elapsed_ms = (self._context.timer() - started_ns) // 1_000_000
-        self._context.request_stats.latency.note("snapshot-value", elapsed_ms)
+        elapsed_ms = (self._context.timer_ns() - started_ns) // 1_000_000
+        self._context.request_stats.latency.record_duration("snapshot-value", elapsed_ms)
 
-    def _release(self, large: _LargeValue) -> None:
+    def _release_large_value(self, large: _LargeValue) -> None:
         self._large_values.remove(large)
-        if large.is_retained:
-            self._retained_bytes -= large.size_bytes
-            self._context.garbage.free_later(large.value)
+        if large.is_retained_for_snapshot:
+            self._retained_deleted_value_bytes -= large.size_bytes
+            self._context.lazy_free.free_later(large.value)
         else:
             del self._unsaved_large_values[id(large.value)]
-            for saver in self.savers:
-                if saver.database.stored(large.key) is large.value:
+            for saver in self.database_savers:
+                if saver.database.get_even_if_expired(large.key) is large.value:
                     saver.database.mark_saved(large.key)
         for resume in self._resume_callbacks.pop(large, ()):
             resume()
 
     # --- keys that are about to change -----------------------------------------------------------
 
-    def preserve(self, saver: _DatabaseSaver, item: Item, may_change: bool) -> None:
+    def save_key_before_change(
+        self, saver: _DatabaseSaver, item: SnapshotItem, may_change: bool
+    ) -> None:
         """Save a key before it changes. A failure aborts the snapshot, but not the command."""
         try:
-            large = None if self.is_aborted else self._encode(saver, item)
+            large = None if self.is_aborted else self._write_or_queue_key(saver, item)
             if large is not None:
                 (self._write_remaining_chunks if may_change else self._retain_value)(large)
         except Exception as failure:
             self._fail(failure)
 
-    def prioritize_large_value(
+    def maybe_wait_for_large_value(
         self, database: Database, key: bytes, resume: Callable[[], None]
     ) -> bool:
         """Return whether a write must wait for a large value. If so, call `resume` later."""
         saver = database.saver
         if self.is_aborted or not isinstance(saver, _DatabaseSaver) or not database.is_unsaved(key):
             return False
-        value = database.stored(key)
+        value = database.get_even_if_expired(key)
         if value_size(value) <= self._large_value_bytes or not _is_mutable(database, key, value):
             return False
-        large = self._encode(saver, (key, value, database.expiry(key)))
+        large = self._write_or_queue_key(saver, (key, value, database.expiry(key)))
         assert large is not None
         self._resume_callbacks.setdefault(large, []).append(resume)
         return True
 
     # --- output and completion --------------------------------------------------------------------
 
-    def take(self) -> bytes:
+    def take_ready_bytes(self) -> bytes:
         """Return the next bytes of the file, or b"" if none are ready."""
-        if self.is_aborted or self.is_complete:
+        if self.is_aborted or self.is_fully_read:
             return b""
         try:
-            chunk = self.spool.take()
+            chunk = self.spool.take_block()
         except OSError as failure:
             self._fail(failure)
             return b""
-        self.layout.record_written(chunk)
-        self.is_complete = not (self.spool.size_bytes or self.is_iterating)
-        return chunk + self.layout.end() if self.is_complete else chunk
+        self.layout.update_checksum(chunk)
+        self.is_fully_read = not (self.spool.size_bytes or self.has_keys_left)
+        return chunk + self.layout.encode_trailer() if self.is_fully_read else chunk
 
     def has_batch(self, size_bytes: int) -> bool:
         """Return whether `size_bytes` are ready, or the snapshot is fully encoded."""
-        return not self.is_iterating or self.spool.has_ready_bytes(size_bytes)
+        return not self.has_keys_left or self.spool.has_ready_bytes(size_bytes)
 
     def take_batch(self, size_bytes: int) -> bytes:
         """Like `take`, but return at least `size_bytes`, except at the end of the file."""
         chunks: list[bytes] = []
         if self.has_batch(size_bytes):
-            while size_bytes > 0 and (chunk := self.take()):
+            while size_bytes > 0 and (chunk := self.take_ready_bytes()):
                 chunks.append(chunk)
                 size_bytes -= len(chunk)
         return b"".join(chunks)
@@ -405,16 +430,16 @@ class Snapshot:
         self.abort()
 
     def abort(self) -> None:
-        """Stop writing. The caller must keep calling `step` while `is_iterating` is true."""
+        """Stop writing. The caller must keep calling `step` while `has_keys_left` is true."""
         self.is_aborted, self._signature_section = True, None
         self.spool.clear()
         for large in [*self._large_values]:
-            self._release(large)
+            self._release_large_value(large)
         # Flushed keys count toward `maxmemory`, so don't keep them until the cursor gets there.
-        for saver in [each for each in self.savers if each.is_flushed]:
+        for saver in [each for each in self.database_savers if each.is_flushed]:
             self._finish_database(saver)
 
 
 def _is_mutable(database: Database, key: bytes, value: object) -> bool:
     """Return whether commands can modify the object. An unpacked value is only a copy."""
-    return type(value) is not bytes and value is database.stored(key)
+    return type(value) is not bytes and value is database.get_even_if_expired(key)

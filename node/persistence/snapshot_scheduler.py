@@ -17,9 +17,9 @@ from .snapshot import LARGE_VALUE_BYTES, Snapshot
 from .spool import SpillFunction, Spool, no_spill
 
 #: The fraction of time that a snapshot is guaranteed under any load.
-_MIN_TIME_SHARE: Final = 0.25
+_SNAPSHOT_MIN_CPU_SHARE: Final = 0.25
 #: Effectively infinite. Unsaved keys don't accumulate, so their number shouldn't raise the share.
-_HIGH_BACKLOG_KEYS: Final = 1 << 40
+_UNREACHABLE_HIGH_BACKLOG: Final = 1 << 40
 #: A script has one of these flags unless it is read-only.
 _MAY_WRITE_FLAGS: Final = Flag.WRITE | Flag.MAY_REPLICATE
 
@@ -30,40 +30,42 @@ class SnapshotScheduler:
     def __init__(self, context: NodeContext, clients: Clients, gate: Gate) -> None:
         self._context, self._clients, self._gate = context, clients, gate
         #: Where spools store data that doesn't fit in memory.
-        self.spill: SpillFunction = no_spill
+        self.spill_to_disk: SpillFunction = no_spill
         #: The snapshot that is iterating over the keys, even if it was aborted.
-        self.current: Snapshot | None = None
+        self.current_snapshot: Snapshot | None = None
         self._on_step: Callable[[], object] | None = None
         self._chore = context.chores.add(
             "snapshot",
             self._step,
-            self._backlog,
-            high_backlog=_HIGH_BACKLOG_KEYS,
-            share=_MIN_TIME_SHARE,
+            self._unsaved_key_count,
+            high_backlog=_UNREACHABLE_HIGH_BACKLOG,
+            share=_SNAPSHOT_MIN_CPU_SHARE,
         )
         #: When the next key is due, while `rdb-key-save-delay` is set.
         self._started_ns = self._key_save_delay_ns = 0
 
-    def connect(self, spill: SpillFunction) -> None:
+    def set_spill_function(self, spill: SpillFunction) -> None:
         """Set the function that spills data to temporary files."""
-        self.spill = spill
+        self.spill_to_disk = spill
 
-    def begin(
+    def start_offset(
         self,
         layout: SnapshotLayout,
         on_step: Callable[[], object],
         large_value_bytes: int = LARGE_VALUE_BYTES,
     ) -> Snapshot:
         """Start a snapshot between two commands. `on_step` should call `take` and `wake`."""
-        while self.current is not None:
-            assert self.current.is_aborted or not self.current.is_iterating
+        while self.current_snapshot is not None:
+            assert self.current_snapshot.is_aborted or not self.current_snapshot.has_keys_left
             self._step(bool)
         context = self._context
-        snapshot = self.current = Snapshot(context, layout, Spool(self.spill), large_value_bytes)
+        snapshot = self.current_snapshot = Snapshot(
+            context, layout, Spool(self.spill_to_disk), large_value_bytes
+        )
         self._on_step, self._gate.postpone_for_snapshot = on_step, self._block_until_value_saved
         # Like a Redis child process, ignore later changes to the setting.
         self._started_ns, self._key_save_delay_ns = (
-            context.timer(),
+            context.timer_ns(),
             context.config.rdb_key_save_delay * 1000,
         )
         if self._key_save_delay_ns > 0:
@@ -73,30 +75,33 @@ class SnapshotScheduler:
 
     def wake(self) -> None:
         """Resume the snapshot after the reader has caught up or aborted it."""
-        if self.current is not None:
+        if self.current_snapshot is not None:
             self._chore.wake()
 
-    def _backlog(self) -> int:
-        snapshot = self.current
+    def _unsaved_key_count(self) -> int:
+        snapshot = self.current_snapshot
         return 0 if snapshot is None else max(1, snapshot.keys_total - snapshot.keys_done)
 
     def _step(self, is_time_up: Callable[[], bool]) -> bool:
-        snapshot, on_step = self.current, self._on_step
+        snapshot, on_step = self.current_snapshot, self._on_step
         if snapshot is None or on_step is None:
             return False
-        while (has_more := not self._is_delayed(snapshot) and snapshot.step()) and not is_time_up():
+        while (
+            has_more := not self._is_key_save_delay_pending(snapshot) and snapshot.step()
+        ) and not is_time_up():
             pass
-        if not snapshot.is_iterating:
-            self.current = self._on_step = self._gate.postpone_for_snapshot = None
+        if not snapshot.has_keys_left:
+            self.current_snapshot = self._on_step = self._gate.postpone_for_snapshot = None
         on_step()
         return has_more
 
-    def _is_delayed(self, snapshot: Snapshot) -> bool:
+    def _is_key_save_delay_pending(self, snapshot: Snapshot) -> bool:
         """Return whether `rdb-key-save-delay` (for tests) pauses the chore until the next tick."""
-        if self._key_save_delay_ns <= 0 or snapshot.is_aborted or snapshot.is_awaited:
+        if self._key_save_delay_ns <= 0 or snapshot.is_aborted or snapshot.has_waiting_clients:
             return False
         return (
-            self._context.timer() < self._started_ns + snapshot.keys_done * self._key_save_delay_ns
+            self._context.timer_ns()
+            < self._started_ns + snapshot.keys_done * self._key_save_delay_ns
         )
 
     def _block_until_value_saved(
@@ -106,14 +111,14 @@ class SnapshotScheduler:
         if not (command.key_finder or session.queue) or not ChoreWait.can_wait(session):
             return False
         wait = ChoreWait(self._clients, session)
-        if not self.prioritize_large_values(
+        if not self.maybe_wait_for_large_values(
             session.db, effective_requests(session, command, args), wait.end
         ):
             return False
-        wait.begin(args)
+        wait.start_offset(args)
         return True
 
-    def prioritize_large_values(
+    def maybe_wait_for_large_values(
         self,
         database: Database,
         requests: Iterable[tuple[Command, list[bytes]]],
@@ -124,7 +129,7 @@ class SnapshotScheduler:
         If so, the value is saved next, and `resume` is called afterward, possibly during another
         command. The caller must then check again. Only declared keys are considered.
         """
-        snapshot, keyspace = self.current, self._context.keyspace
+        snapshot, keyspace = self.current_snapshot, self._context.keyspace
         if snapshot is None:
             return False
         for command, args in requests:
@@ -136,7 +141,7 @@ class SnapshotScheduler:
                 command.key_finder
                 and (command.is_write or command.variant_for_request(args).flags & _MAY_WRITE_FLAGS)
                 and any(
-                    snapshot.prioritize_large_value(database, key, resume)
+                    snapshot.maybe_wait_for_large_value(database, key, resume)
                     for key in command.key_finder(args)
                 )
             ):

@@ -34,14 +34,14 @@ class Spool:
 
     def __init__(self, spill: SpillFunction, memory_limit_bytes: int = MEMORY_LIMIT_BYTES) -> None:
         self._spill = spill
-        self._limit_bytes = memory_limit_bytes
+        self._memory_limit_bytes = memory_limit_bytes
         self._sections = deque([SpoolSection()])
         #: The total size of the spool, and the size of the blocks in memory.
         self.size_bytes = self.memory_bytes = 0
         self.peak_bytes = 0
 
     def add(self, chunk: bytes, section: SpoolSection | None = None) -> None:
-        """Append a piece; `take` never splits one."""
+        """Append a piece; `take_block` never splits one."""
         section = section or self._sections[-1]
         size = len(chunk)
         section.unjoined_chunks.append(chunk)
@@ -49,12 +49,12 @@ class Spool:
         section.size_bytes += size
         self.size_bytes += size
         if section.unjoined_bytes >= _BLOCK_BYTES:
-            self._join(section)
+            self._join_chunks_into_block(section)
 
-    def _join(self, section: SpoolSection, *, may_spill: bool = True) -> None:
+    def _join_chunks_into_block(self, section: SpoolSection, *, may_spill: bool = True) -> None:
         block = b"".join(section.unjoined_chunks)
         section.unjoined_chunks, section.unjoined_bytes = [], 0
-        is_full = may_spill and self.memory_bytes + len(block) > self._limit_bytes
+        is_full = may_spill and self.memory_bytes + len(block) > self._memory_limit_bytes
         if block and is_full and (read := self._spill(block)):
             section.blocks.append(read)
         elif block:
@@ -62,15 +62,15 @@ class Spool:
             self.memory_bytes += len(block)
             self.peak_bytes = max(self.peak_bytes, self.memory_bytes)
 
-    def reserve(self) -> SpoolSection:
+    def reserve_section(self) -> SpoolSection:
         """Reserve a section at the end. Later data can't be taken until it is closed."""
-        self.close(self._sections[-1])
+        self.close_section(self._sections[-1])
         self._sections += SpoolSection(), SpoolSection()
         return self._sections[-2]
 
-    def close(self, section: SpoolSection) -> None:
+    def close_section(self, section: SpoolSection) -> None:
         """Mark a section as complete."""
-        self._join(section)
+        self._join_chunks_into_block(section)
         section.is_open = False
 
     def clear(self) -> None:
@@ -86,14 +86,14 @@ class Spool:
                 break
         return size_bytes <= 0
 
-    def take(self) -> bytes:
+    def take_block(self) -> bytes:
         """Remove and return the first block, or b"" if none is ready. May raise OSError."""
         sections = self._sections
         while not (sections[0].size_bytes or sections[0].is_open):
             sections.popleft()
         section = sections[0]
         if not section.blocks:
-            self._join(section, may_spill=False)
+            self._join_chunks_into_block(section, may_spill=False)
         block = section.blocks.popleft() if section.blocks else b""
         if isinstance(block, bytes):
             self.memory_bytes -= len(block)

@@ -21,7 +21,7 @@ from .aof_positions import (
     PositionReader,
     StreamPosition,
     parse_position_line,
-    position_from_metadata,
+    position_from_rdb_aux_fields,
 )
 from .files import DataFiles, NoFiles
 from .loading import LoadingState
@@ -41,10 +41,10 @@ AOF_BUFFER_MAX_BYTES: Final = 4 * 1024 * 1024
 #: The delay before save points are checked again after a failed save.
 SAVE_RETRY_MS: Final = 5_000
 #: After this many consecutive failures, automatic rewrites are delayed, longer each time.
-REWRITE_BACKOFF_THRESHOLD: Final = 3
+FAILURES_BEFORE_REWRITE_BACKOFF: Final = 3
 _REWRITE_DELAY_MAX_MINUTES: Final = 60
-#: After FLUSHALL, a rewrite may keep maxmemory / _FLUSHED_MEMORY_DIVISOR of deleted keys.
-_FLUSHED_MEMORY_DIVISOR: Final = 32
+#: After FLUSHALL, a rewrite may keep maxmemory / _FLUSHED_KEYS_LIMIT_DIVISOR of deleted keys.
+_FLUSHED_KEYS_LIMIT_DIVISOR: Final = 32
 
 
 class BackgroundSaveKind(Enum):
@@ -87,7 +87,7 @@ class BackgroundSaveStats:
     #: The duration of the last run, or -1 if there hasn't been one.
     last_duration_s: int = -1
     #: The peak memory usage of the last run's spool.
-    last_peak_bytes: int = 0
+    last_spool_peak_bytes: int = 0
     is_scheduled: bool = False
 
     def schedule(self, is_scheduled: bool = True) -> None:
@@ -132,17 +132,17 @@ class Persistence:
         #: counter itself is never reset, because a command is propagated if it changes the counter.
         self._dirty_at_last_save = 0
         self._dirty_at_save_start = 0
-        self.run: BackgroundSave | None = None
+        self.background_save: BackgroundSave | None = None
         #: The replication stream position of the loaded data, if known.
-        self.loaded_position: StreamPosition | None = None
+        self.loaded_stream_position: StreamPosition | None = None
         self.loaded_history = HistoryReader()
         # Metadata of the last snapshot that was loaded.
-        self.loaded_metadata: dict[bytes, bytes] = {}
+        self.loaded_aux_fields: dict[bytes, bytes] = {}
         #: The expired keys in that snapshot, kept until their deletion has been propagated.
         self.loaded_expired_keys: Sequence[tuple[int, bytes]] = ()
         # The append-only file
         self.aof_state = AofState.OFF
-        self._reported_failure_count = 0
+        self._logged_rewrite_failure_count = 0
         self.aof_bytes = 0
         #: The size after the last rewrite or load, relative to which growth is measured.
         self.aof_base_bytes = 0
@@ -158,7 +158,7 @@ class Persistence:
         #: Called when more of the AOF has been synced to disk.
         self.fsync_listeners: list[Callable[[], None]] = []
         #: Set if the AOF that is loaded contains replication offsets.
-        self.position_reader: PositionReader | None = None
+        self.aof_position_reader: PositionReader | None = None
         #: Whether to fsync every write regardless of `appendfsync`, because no other node has a
         #: copy.
         self.must_fsync_always = False
@@ -178,7 +178,7 @@ class Persistence:
         has_failed = self.aof_write_error is not None
         return has_failed and self.files.aof_buffer_bytes() > AOF_BUFFER_MAX_BYTES
 
-    def connect(self, files: DataFiles) -> None:
+    def set_data_files(self, files: DataFiles) -> None:
         """Set the files of the node."""
         self.files = files
 
@@ -190,19 +190,25 @@ class Persistence:
         self.delayed_fsyncs = 0
 
     @property
-    def is_idle(self) -> bool:
+    def can_start_background_save(self) -> bool:
         """Whether a run can start without first finishing the iteration of an aborted one."""
-        return self.run is None and self._snapshot_scheduler.current is None
+        return self.background_save is None and self._snapshot_scheduler.current_snapshot is None
 
     @property
     def is_saving(self) -> bool:
         """Whether a snapshot is being written in the background."""
-        return self.run is not None and self.run.kind is BackgroundSaveKind.SNAPSHOT
+        return (
+            self.background_save is not None
+            and self.background_save.kind is BackgroundSaveKind.SNAPSHOT
+        )
 
     @property
     def is_rewriting(self) -> bool:
         """Whether the AOF is being rewritten."""
-        return self.run is not None and self.run.kind is BackgroundSaveKind.REWRITE
+        return (
+            self.background_save is not None
+            and self.background_save.kind is BackgroundSaveKind.REWRITE
+        )
 
     # --- snapshots ------------------------------------------------------------------------------
 
@@ -231,7 +237,7 @@ class Persistence:
         """
         if self._loading.is_active:
             return
-        if self._is_rewrite_wasteful():
+        if self._rewrite_retains_flushed_keys():
             self.rewrite_stats.schedule()
             self.files.stop_saving()
         elif self.is_saving:
@@ -239,35 +245,35 @@ class Persistence:
         if self._context.config.save:
             self.files.save_now()
 
-    def _is_rewrite_wasteful(self) -> bool:
+    def _rewrite_retains_flushed_keys(self) -> bool:
         # Each attempt adds a file to the AOF, so frequent small flushes must not restart it.
-        run, limit_bytes = self.run, self._context.config.maxmemory
+        run, limit_bytes = self.background_save, self._context.config.maxmemory
         if run is None or run.snapshot is None or not (self.is_rewriting and limit_bytes):
             return False
-        return run.snapshot.flushed_bytes > limit_bytes // _FLUSHED_MEMORY_DIVISOR
+        return run.snapshot.unsaved_flushed_key_bytes > limit_bytes // _FLUSHED_KEYS_LIMIT_DIVISOR
 
     def record_background_save_start(
         self, kind: BackgroundSaveKind, *, is_for_replicas: bool = False
     ) -> None:
         """Record the start of a snapshot or rewrite."""
         now_ms = self._context.clock.now_ms
-        self.run = BackgroundSave(kind, is_for_replicas, now_ms)
+        self.background_save = BackgroundSave(kind, is_for_replicas, now_ms)
         if kind is BackgroundSaveKind.SNAPSHOT:
             self._dirty_at_save_start = self._context.keyspace.effects.dirty
         stats = self._stats_of(kind)
         stats.last_attempt_ms, stats.is_scheduled = now_ms, False
 
-    def watch(self, snapshot: Snapshot) -> None:
+    def track_snapshot_progress(self, snapshot: Snapshot) -> None:
         """Attach a snapshot to the current run, so that its progress is reported."""
-        assert self.run is not None
-        self.run.snapshot = snapshot
+        assert self.background_save is not None
+        self.background_save.snapshot = snapshot
 
     def _stats_of(self, kind: BackgroundSaveKind) -> BackgroundSaveStats:
         return self.snapshots if kind is BackgroundSaveKind.SNAPSHOT else self.rewrite_stats
 
     def record_background_save_end(self) -> BackgroundSave:
         """Record the end of the run, whatever its result."""
-        run, self.run = self.run, None
+        run, self.background_save = self.background_save, None
         assert run is not None
         return run
 
@@ -278,7 +284,9 @@ class Persistence:
         stats = self._stats_of(run.kind)
         stats.last_duration_s = max(0, self._context.clock.now_ms - run.started_ms) // 1000
         if is_success:
-            stats.last_peak_bytes = 0 if run.snapshot is None else run.snapshot.spool.peak_bytes
+            stats.last_spool_peak_bytes = (
+                0 if run.snapshot is None else run.snapshot.spool.peak_bytes
+            )
             stats.record_success()
         elif not was_cancelled:
             stats.record_failure()
@@ -297,7 +305,7 @@ class Persistence:
         self._record_background_save_result(is_success=False, was_cancelled=was_cancelled)
         self.update_write_rejection()
 
-    def on_rewritten(self) -> None:
+    def on_aof_rewritten(self) -> None:
         """Record a successful AOF rewrite."""
         self._record_background_save_result(is_success=True)
 
@@ -310,13 +318,13 @@ class Persistence:
     ) -> None:
         """Record the results of loading a snapshot."""
         self._loading.record_snapshot_result(keys, len(expired))
-        self.loaded_metadata, self.loaded_expired_keys = metadata, expired
-        self.loaded_position = position_from_metadata(metadata)
+        self.loaded_aux_fields, self.loaded_expired_keys = metadata, expired
+        self.loaded_stream_position = position_from_rdb_aux_fields(metadata)
         self.loaded_history.on_snapshot(metadata)
 
     def on_aof_read(self, last_line: bytes) -> None:
         """Record the final `#` line of an AOF file, or b"" if the file ends with a command."""
-        self.loaded_position = parse_position_line(last_line)
+        self.loaded_stream_position = parse_position_line(last_line)
 
     def on_aof_synced(self) -> None:
         """Notify the listeners that more of the AOF is on disk."""
@@ -327,7 +335,7 @@ class Persistence:
 
     def on_tick(self) -> None:
         """Start a save or rewrite that is scheduled, or due to a save point or AOF growth."""
-        if not self.is_idle:
+        if not self.can_start_background_save:
             return
         if self.rewrite_stats.is_scheduled and not self._should_delay_rewrite():
             self.rewrite_stats.is_scheduled = False
@@ -337,7 +345,7 @@ class Persistence:
                 self.rewrite_stats.is_scheduled = True
         elif self._is_save_point_due():
             self.files.start_background_save()
-        elif self._has_aof_grown() and not self._should_delay_rewrite():
+        elif self._is_auto_rewrite_due() and not self._should_delay_rewrite():
             self.files.start_rewrite()
         elif (
             self.snapshots.is_scheduled or self._rejects_writes_until_saved
@@ -366,7 +374,7 @@ class Persistence:
                 return True
         return False
 
-    def _has_aof_grown(self) -> bool:
+    def _is_auto_rewrite_due(self) -> bool:
         config = self._context.config
         percentage = config.auto_aof_rewrite_percentage
         if (
@@ -384,15 +392,18 @@ class Persistence:
 
     def _should_delay_rewrite(self) -> bool:
         """Return whether to delay automatic rewrites after several consecutive failures."""
-        excess_failures = self.rewrite_stats.consecutive_failures - REWRITE_BACKOFF_THRESHOLD
+        excess_failures = self.rewrite_stats.consecutive_failures - FAILURES_BEFORE_REWRITE_BACKOFF
         if excess_failures < 0:
             return False
         delay_minutes = min(1 << min(excess_failures, 10), _REWRITE_DELAY_MAX_MINUTES)
         must_wait = (
             self._context.clock.now_ms - self.rewrite_stats.last_attempt_ms < delay_minutes * 60_000
         )
-        if must_wait and self._reported_failure_count != self.rewrite_stats.consecutive_failures:
-            self._reported_failure_count = self.rewrite_stats.consecutive_failures
+        if (
+            must_wait
+            and self._logged_rewrite_failure_count != self.rewrite_stats.consecutive_failures
+        ):
+            self._logged_rewrite_failure_count = self.rewrite_stats.consecutive_failures
             self._context.log.warning(
                 "Background AOF rewrite has repeatedly failed and triggered the limit, will retry "
                 f"in {delay_minutes} minutes"

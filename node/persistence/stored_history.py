@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from ...slots.history import (
     NO_TERM,
     History,
-    branch_of,
+    branch_id_of,
     encode_history,
     history_up_to,
     last_tip,
@@ -25,15 +25,15 @@ from ...slots.history import (
     with_branch,
 )
 from ..formats.rdb.writer import HISTORY_AUX_FIELD
-from .aof_positions import StreamPosition, parse_position_line, position_from_metadata
+from .aof_positions import StreamPosition, parse_position_line, position_from_rdb_aux_fields
 
 _HISTORY_LINE_PREFIX: Final = b"#HISTORY:"
-_WRITES_LINE_PREFIX: Final = b"#WRITES:"
-WRITES_LINE_FORMAT: Final = _WRITES_LINE_PREFIX + b"%d\r\n"
+_WRITTEN_OFFSET_LINE_PREFIX: Final = b"#WRITES:"
+WRITTEN_OFFSET_LINE_FORMAT: Final = _WRITTEN_OFFSET_LINE_PREFIX + b"%d\r\n"
 _RECORD_PATTERN: Final = re.compile(rb"([0-9a-z]{0,40}):([0-9]{1,18}):([!-~]*)")
 _WRITTEN_OFFSET_PATTERN: Final = re.compile(rb"#(?:WRITES|HISTORY:[0-9a-z]*):([0-9]{1,18})(?::|$)")
 #: The least number of bytes that the protocol adds to each argument of a command.
-_FRAMING_BYTES: Final = 6
+_MIN_FRAMING_BYTES_PER_ARG: Final = 6
 
 
 class HistoryRecord(NamedTuple):
@@ -42,17 +42,17 @@ class HistoryRecord(NamedTuple):
     #: The only shard in which the history has a rank. Empty if there is none.
     shard_id: str = ""
     #: The replication offset at the end of the last write.
-    written_offset: int = 0
+    last_write_offset: int = 0
     lineage: History = ()
 
     @property
     def history(self) -> History:
-        return history_up_to(self.lineage, self.written_offset)
+        return history_up_to(self.lineage, self.last_write_offset)
 
     def encode(self) -> bytes:
-        return f"{self.shard_id}:{self.written_offset}:{encode_history(self.lineage)}".encode()
+        return f"{self.shard_id}:{self.last_write_offset}:{encode_history(self.lineage)}".encode()
 
-    def line(self) -> bytes:
+    def encode_aof_line(self) -> bytes:
         """Encode the record as a line of an AOF."""
         return _HISTORY_LINE_PREFIX + self.encode() + b"\r\n"
 
@@ -68,8 +68,11 @@ def parse_history_record(text: bytes) -> HistoryRecord | None:
         return None
 
 
-def _is_writes_line(line: bytes) -> bool:
-    return line.startswith(_WRITES_LINE_PREFIX) and _WRITTEN_OFFSET_PATTERN.match(line) is not None
+def _is_written_offset_line(line: bytes) -> bool:
+    return (
+        line.startswith(_WRITTEN_OFFSET_LINE_PREFIX)
+        and _WRITTEN_OFFSET_PATTERN.match(line) is not None
+    )
 
 
 class HistoryReader:
@@ -80,61 +83,63 @@ class HistoryReader:
         #: False for the files of Redis and of older versions, which name no shard.
         self.has_stored_history = False
         #: The approximate size of the commands that the record doesn't account for.
-        self.unaccounted_bytes = 0
+        self.command_bytes_after_record = 0
 
     def on_snapshot(self, metadata: Mapping[bytes, bytes]) -> None:
         """Start over with the metadata of a snapshot."""
         record = parse_history_record(metadata.get(HISTORY_AUX_FIELD, b""))
         self.record, self.has_stored_history = record or HistoryRecord(), record is not None
-        self.unaccounted_bytes = 0
-        if record is None and (position := position_from_metadata(metadata)) is not None:
+        self.command_bytes_after_record = 0
+        if record is None and (position := position_from_rdb_aux_fields(metadata)) is not None:
             self._advance_to_position(position)
 
-    def on_entries(self, entries: Sequence[list[bytes]]) -> None:
+    def on_aof_entries(self, entries: Sequence[list[bytes]]) -> None:
         """Process some of an AOF's commands and `#` lines, which have a single argument."""
         # Of everything before the last valid #WRITES line, only the #HISTORY lines still matter.
         indexes = reversed(range(len(entries)))
-        last = next((index for index in indexes if _is_writes_line(entries[index][0])), 0)
+        last = next((index for index in indexes if _is_written_offset_line(entries[index][0])), 0)
         earlier = [args for args in entries[:last] if args[0].startswith(_HISTORY_LINE_PREFIX)]
         for args in (*earlier, *entries[last:]):
             if args[0].startswith(b"#"):
-                self._on_line(args[0])
+                self._on_annotation_line(args[0])
             else:
-                self.unaccounted_bytes += sum(map(len, args)) + _FRAMING_BYTES * len(args)
+                self.command_bytes_after_record += sum(
+                    map(len, args)
+                ) + _MIN_FRAMING_BYTES_PER_ARG * len(args)
 
-    def discard_pending(self) -> None:
+    def discard_after_last_position(self) -> None:
         """Ignore the commands after the last position, which a durable shard doesn't load."""
-        self.unaccounted_bytes = 0
+        self.command_bytes_after_record = 0
 
-    def _on_line(self, line: bytes) -> None:
+    def _on_annotation_line(self, line: bytes) -> None:
         if line.startswith(_HISTORY_LINE_PREFIX):
             record = parse_history_record(line.removeprefix(_HISTORY_LINE_PREFIX))
             # After a corrupt line, the writes that follow can't be attributed to any branch.
-            self.record, self.has_stored_history, self.unaccounted_bytes = (
+            self.record, self.has_stored_history, self.command_bytes_after_record = (
                 record or HistoryRecord(),
                 True,
                 0,
             )
         elif (found := _WRITTEN_OFFSET_PATTERN.match(line)) is not None:
-            self.record, self.unaccounted_bytes = (
-                self.record._replace(written_offset=int(found[1])),
+            self.record, self.command_bytes_after_record = (
+                self.record._replace(last_write_offset=int(found[1])),
                 0,
             )
-        elif (self.unaccounted_bytes or not self.has_stored_history) and (
+        elif (self.command_bytes_after_record or not self.has_stored_history) and (
             position := parse_position_line(line)
         ):
             self._advance_to_position(position)
 
     def _advance_to_position(self, position: StreamPosition) -> None:
         """Derive the history from a position, which durable shards and older versions write."""
-        lineage, branch = self.record.lineage, branch_of(position.identity)
-        if last_tip(lineage).branch != branch:
+        lineage, branch = self.record.lineage, branch_id_of(position.replication_id)
+        if last_tip(lineage).branch_id != branch:
             # Older versions may restart their offsets, and an equal offset would hide their writes.
-            min_offset = self.record.written_offset + min(self.unaccounted_bytes, 1)
+            min_offset = self.record.last_write_offset + min(self.command_bytes_after_record, 1)
             is_later = position.offset >= min_offset
             lineage = with_branch(self.record.history if is_later else (), NO_TERM, branch)
-        self.record = self.record._replace(written_offset=position.offset, lineage=lineage)
-        self.unaccounted_bytes = 0
+        self.record = self.record._replace(last_write_offset=position.offset, lineage=lineage)
+        self.command_bytes_after_record = 0
 
 
 def commands_after_offset(entries: Iterable[list[bytes]], offset: int) -> Iterator[list[bytes]]:

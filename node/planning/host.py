@@ -17,7 +17,7 @@ from ..cluster.cluster import Cluster
 from ..cluster.options import bus_port
 from ..dispatch.context import NodeContext
 from ..errors import CommandError
-from ..migration.coordinator import SlotMigration
+from ..migration.coordinator import SlotMigrationCoordinator
 from ..persistence.loading import LoadingState
 from ..persistence.status import Persistence
 from ..protocol_events import PlanStepStarted
@@ -29,10 +29,10 @@ from .restoring import RestoreFence
 #: Resolves a host name, then calls the callback with its addresses and any error message.
 HostResolver: TypeAlias = Callable[[str, Callable[[Sequence[str], str], None]], None]
 
-_DECLARATION_NOTE_KEY: Final = "planner-declaration"
+_DECLARATION_CONF_VAR: Final = "planner-declaration"
 #: Memory usage is only reported again once it has changed by the limit divided by this number.
-_MEMORY_REPORT_GRANULARITY: Final = 32
-_LARGE_DATASET_KEYS: Final = 1_000
+_MEMORY_REPORT_STEP_DIVISOR: Final = 32
+_LARGE_DATASET_MIN_KEYS: Final = 1_000
 
 
 def _printable(text: str) -> str:
@@ -46,7 +46,7 @@ class NodePlannerHost:
         self,
         context: NodeContext,
         cluster: Cluster,
-        migration: SlotMigration,
+        migration: SlotMigrationCoordinator,
         replication: Replication,
         loading: LoadingState,
         persistence: Persistence,
@@ -57,105 +57,109 @@ class NodePlannerHost:
     ) -> None:
         self._context = context
         self._cluster = cluster
-        self._state = cluster.core.state
+        self._gossip_state = cluster.core.state
         self._migration = migration
         self._replication = replication
         self._loading = loading
         self._persistence = persistence
         self._shutdown = shutdown
-        self.guard = guard
+        self.data_guard = guard
         self.restore_fence = fence
         self._resolve_host = resolve_host
         #: Called with the resolved addresses of all host names, and an error message for failed
         #: lookups.
-        self.on_addresses: Callable[[list[Address], str], None] | None = None
-        self.step_count = self.reassigned_slot_count = 0
-        self._pending_lookup_count = 0
+        self.on_seeds_resolved: Callable[[list[Address], str], None] | None = None
+        self.executed_step_count = self.reassigned_slot_count = 0
+        self._pending_dns_lookup_count = 0
         self._used_bytes = self._limit_bytes = 0
         self._last_step: Step | None = None
         self._step_error = ""
 
     @property
     def node_id(self) -> str:
-        return self._state.myself.node_id
+        return self._gossip_state.myself.node_id
 
     # --- the state -------------------------------------------------------------------------------
 
-    def local(self) -> LocalStatus:
-        config, state, shard = self._context.config, self._state, self._cluster.shard
+    def local_status(self) -> LocalStatus:
+        config, state, shard = self._context.config, self._gossip_state, self._cluster.durable_shard
         self._measure_memory()
         machine = config.cluster_machine or config.host_name
         key_count, members = self._cluster.total_key_count(), self._cluster.shard_members
-        set_aside = self.guard.set_aside_files.paths()
+        set_aside = self.data_guard.set_aside_files.paths()
         # Replicas must receive the deletions of moved keys before they leave an emptied shard.
         is_moving = self._migration.is_migrating or self._cluster.trimmer.pending_slot_count > 0
         report = NodeReport(
             Location(_printable(config.availability_zone), _printable(machine)),
             is_in_sync=self._is_in_sync(),
             has_keys=key_count > 0,
-            has_many_keys=key_count > _LARGE_DATASET_KEYS,
-            is_busy=is_moving or state.manual is not None or members.is_changing,
+            has_many_keys=key_count > _LARGE_DATASET_MIN_KEYS,
+            is_changing_slots_or_role=is_moving
+            or state.manual_failover is not None
+            or members.is_membership_changing,
             has_open_slots=bool(state.migrating_to or state.importing_from),
             has_aof=config.appendonly,
             has_disk_error=self._persistence.rejects_writes,
-            is_durable=shard.is_enabled,
+            is_durable=shard.is_durable_mode_on,
             membership=members.membership(),
             used_bytes=self._used_bytes,
-            limit_bytes=self._limit_bytes,
+            memory_limit_bytes=self._limit_bytes,
             may_witness=config.cluster_durable_witness,
             may_be_promoted=not config.cluster_replica_no_failover,
-            may_give_up=config.cluster_give_up != "never",
+            may_give_up_lost_data=config.cluster_give_up != "never",
             set_aside_path=set_aside[-1] if set_aside else "",
             set_aside_count=len(set_aside),
-            is_serving=self._cluster.view.is_healthy,
-            history=self._history(),
-            sync_disk_error=_printable(self.guard.disk_error),
+            is_serving=self._cluster.routing_state.is_healthy,
+            history=self._history_for_status(),
+            sync_disk_error=_printable(self.data_guard.disk_error),
         )
         return LocalStatus(self._loading.is_active, self._shutdown.is_in_progress, report)
 
     def _is_in_sync(self) -> bool:
-        state, replication = self._state, self._replication
-        if self._cluster.shard.is_enabled:
-            return self._cluster.shard.not_ready_reason() is None
+        state, replication = self._gossip_state, self._replication
+        if self._cluster.durable_shard.is_durable_mode_on:
+            return self._cluster.durable_shard.not_ready_reason() is None
         if state.myself.is_primary:
             return not (state.myself.slot_mask and state.availability.must_compare_data)
         # A replica stays in sync if its primary dies, but not if the primary continues without it.
         is_current = (
-            self._cluster.core.was_connected() if self._has_lost_primary else replication.is_link_up
+            self._cluster.core.was_following_primary()
+            if self._has_lost_primary
+            else replication.is_link_up
         )
         return replication.is_synced and is_current
 
     @property
     def _has_lost_primary(self) -> bool:
         """Whether this replica has lost contact with its primary on the bus."""
-        primary = self._state.primary_of(self._state.myself)
+        primary = self._gossip_state.primary_of(self._gossip_state.myself)
         return primary is None or not primary.is_linked or primary.is_failing
 
-    def _history(self) -> History:
+    def _history_for_status(self) -> History:
         """Return the history for the status, in a form that doesn't change with every write."""
         replication = self._replication
         history = None if self._loading.is_active else replication.history_in_own_shard()
         if history is None:
             return ()
-        if self._state.myself.is_primary and not replication.is_replica:
-            return replication.lineage.tips
+        if self._gossip_state.myself.is_primary and not replication.is_replica:
+            return replication.lineage.branch_tips
         is_following = replication.is_link_up and not self._has_lost_primary
-        return (replication.lineage.tips if is_following else history)[-1:]
+        return (replication.lineage.branch_tips if is_following else history)[-1:]
 
     def _measure_memory(self) -> None:
         config, compression = self._context.config, self._context.compression
         if config.maxmemory_policy.startswith("allkeys") or not config.maxmemory:
             self._used_bytes = self._limit_bytes = 0
             return
-        _, _, saved_bytes = compression.codec.usage()
+        _, _, saved_bytes = compression.codec.usage_stats()
         used_bytes = max(0, self._context.keyspace.budget.used_bytes + saved_bytes)
         limit_bytes = int(config.maxmemory * (compression.expected_ratio or 0))
         change_bytes = abs(used_bytes - self._used_bytes) + abs(limit_bytes - self._limit_bytes)
-        if change_bytes > config.maxmemory // _MEMORY_REPORT_GRANULARITY:
+        if change_bytes > config.maxmemory // _MEMORY_REPORT_STEP_DIVISOR:
             self._used_bytes, self._limit_bytes = used_bytes, limit_bytes
 
     def peers(self) -> tuple[Peer, ...]:
-        state, clock = self._state, self._context.clock
+        state, clock = self._gossip_state, self._context.clock
         latest = clock.monotonic_ms - self._context.config.cluster_node_timeout
         # A node that refuses connections is flagged immediately, but it may only be restarting.
         silent_ids = {
@@ -168,44 +172,50 @@ class NodePlannerHost:
         if state.myself.replica_of in silent_ids:
             # The bus only records the offsets of other nodes. If each of two replicas used 0 for
             # its own offset, both would wait for the other to take over.
-            offset, my_id = self._cluster.offset(), self.node_id
-            peers = [p._replace(offset=offset) if p.node_id == my_id else p for p in peers]
+            offset, my_id = self._cluster.replication_offset(), self.node_id
+            peers = [
+                p._replace(replication_offset=offset) if p.node_id == my_id else p for p in peers
+            ]
         return tuple(peers)
 
     def unassigned_slots(self) -> SlotSet:
-        return SlotSet(ALL_SLOTS & ~self._state.assigned_slots)
+        return SlotSet(ALL_SLOTS & ~self._gossip_state.assigned_slots)
 
     def load(self) -> Declaration | None:
         """Return the declaration in nodes.conf, and apply it to the bus.
 
         Raise ValueError if it is corrupt.
         """
-        text = self._state.extra_vars.get(_DECLARATION_NOTE_KEY)
+        text = self._gossip_state.extra_vars.get(_DECLARATION_CONF_VAR)
         declaration = None if text is None else from_json(Declaration, text)
         self._apply_declaration(declaration)
         return declaration
 
-    def save(self, declaration: Declaration | None) -> None:
+    def save_declaration(self, declaration: Declaration | None) -> None:
         self._apply_declaration(declaration)
-        self._cluster.save_notes()
+        self._cluster.save_extra_vars()
 
     def _apply_declaration(self, declaration: Declaration | None) -> None:
-        self._state.cluster_tag = 0 if declaration is None else declaration.cluster_tag
-        self.restore_fence.set_closed(declaration is not None and declaration.awaits_restore)
+        self._gossip_state.cluster_id_hash = (
+            0 if declaration is None else declaration.cluster_id_hash
+        )
+        self.restore_fence.set_blocking_clients(
+            declaration is not None and declaration.awaits_restore
+        )
         if declaration is None:
-            self._state.extra_vars.pop(_DECLARATION_NOTE_KEY, None)
+            self._gossip_state.extra_vars.pop(_DECLARATION_CONF_VAR, None)
         else:
-            self._state.extra_vars[_DECLARATION_NOTE_KEY] = to_json(declaration).replace(
+            self._gossip_state.extra_vars[_DECLARATION_CONF_VAR] = to_json(declaration).replace(
                 " ", r"\u0020"
             )
 
     # --- other nodes -----------------------------------------------------------------------------
 
     def resolve_seeds(self) -> None:
-        if self._pending_lookup_count:
+        if self._pending_dns_lookup_count:
             return
         seeds, own_port = self._context.config.cluster_join, bus_port(self._context.config)
-        self._pending_lookup_count = len(seeds)
+        self._pending_dns_lookup_count = len(seeds)
         addresses: list[Address] = []
         errors: list[str] = []
 
@@ -214,9 +224,9 @@ class NodePlannerHost:
                 addresses.extend(Address(ip, port) for ip in ips)
                 if not ips:
                     errors.append(f"cannot resolve {host}: {failure}")
-                self._pending_lookup_count -= 1
-                if not self._pending_lookup_count and self.on_addresses is not None:
-                    self.on_addresses(addresses, min(errors, default=""))
+                self._pending_dns_lookup_count -= 1
+                if not self._pending_dns_lookup_count and self.on_seeds_resolved is not None:
+                    self.on_seeds_resolved(addresses, min(errors, default=""))
 
             return on_resolved
 
@@ -225,24 +235,26 @@ class NodePlannerHost:
 
     def probe(self, address: Address, probe: Probe, timeout_ms: int) -> None:
         request = commands.ProbeAddress(address.host, address.port, encode(probe), timeout_ms)
-        self._cluster.command(request)
+        self._cluster.run_command(request)
 
     def pending_probes(self) -> set[Address]:
-        probes = (link.probe for link in self._state.links.values())
+        probes = (link.probe_request for link in self._gossip_state.links.values())
         return {Address(probe.ip, probe.cport) for probe in probes if probe is not None}
 
     def meet(self, address: Address, node_id: str) -> None:
-        if self._state.banned_until.get(node_id, 0) > self._context.clock.monotonic_ms:
+        if self._gossip_state.banned_until.get(node_id, 0) > self._context.clock.monotonic_ms:
             return
         # The client port is a placeholder; the reply contains the real one.
-        self._cluster.command(commands.MeetNode(address.host, address.port, address.port, node_id))
+        self._cluster.run_command(
+            commands.MeetNode(address.host, address.port, address.port, node_id)
+        )
 
     def send(self, link_ids: Sequence[int], message: Message) -> None:
-        self._cluster.command(commands.SendPlanMessage(tuple(link_ids), encode(message)))
+        self._cluster.run_command(commands.SendPlanMessage(tuple(link_ids), encode(message)))
 
     def record_unresponsive_node(self, node: SilentNode) -> None:
         fields = node.node_id, node.name, node.primary_id, node.config_epoch, node.slots.mask
-        self._cluster.command(commands.RecordUnresponsiveNode(*fields))
+        self._cluster.run_command(commands.RecordUnresponsiveNode(*fields))
 
     # --- steps -----------------------------------------------------------------------------------
 
@@ -256,53 +268,54 @@ class NodePlannerHost:
         )
 
     def execute_step(self, step: Step, reason: str) -> None:
-        log, step_kind = self._context.log, step.verb
+        log, step_kind = self._context.log, step.kind
         (log.warning if step_kind in (StepKind.TAKE_OVER, StepKind.REASSIGN_SLOTS) else log.notice)(
             f"Plan: {reason}."
         )
         self._last_step, self._step_error = step, ""
-        self.step_count += 1
+        self.executed_step_count += 1
         self._context.observers.notify(PlanStepStarted(step_kind.value, reason))
         match step_kind:
-            case StepKind.FOLLOW:
-                self._run_cluster_commands(commands.Replicate(step.node_ids[0]))
-            case StepKind.DETACH:
+            case StepKind.REPLICATE:
+                self._run_cluster_commands(commands.Replicate(step.target_node_ids[0]))
+            case StepKind.LEAVE_SHARD:
                 self._leave_shard()
-            case StepKind.ABANDON:
-                self._cluster.shard.leave_and_reenable()
+            case StepKind.LEAVE_LEADERLESS_SHARD:
+                self._cluster.durable_shard.leave_and_stay_durable()
                 self._leave_shard()
                 self._cluster.drop_foreign_keys()
             case StepKind.FORGET:
-                self._run_cluster_commands(*map(commands.ForgetNode, step.node_ids))
+                self._run_cluster_commands(*map(commands.ForgetNode, step.target_node_ids))
             case StepKind.FAILOVER:
                 self._run_cluster_commands(commands.Failover())
             case StepKind.TAKE_OVER:
-                self._take_over(step.node_ids[0])
+                self._take_over_lost_primary(step.target_node_ids[0])
             case StepKind.REASSIGN_SLOTS:
                 # Using a takeover ensures that the slots always have an owner.
                 takeover = commands.Failover(force=True, takeover=True)
-                self._run_cluster_commands(commands.Replicate(step.node_ids[0]), takeover)
-                self.reassigned_slot_count += self._state.myself.slot_mask.bit_count()
+                self._run_cluster_commands(commands.Replicate(step.target_node_ids[0]), takeover)
+                self.reassigned_slot_count += self._gossip_state.myself.slot_mask.bit_count()
                 if self._cluster.on_lost_shard_taken_over is not None:
                     self._cluster.on_lost_shard_taken_over()
-            case StepKind.MOVE:
+            case StepKind.MOVE_SLOTS:
                 self._start_slot_migration(step)
-            case StepKind.RELEASE:
-                self._cluster.shard_members.release(step.node_ids[0])
-            case StepKind.APPOINT:
-                self._cluster.shard_members.request_witness(step.node_ids[0])
+            case StepKind.RELEASE_MEMBER:
+                self._cluster.shard_members.release_member(step.target_node_ids[0])
+            case StepKind.APPOINT_WITNESS:
+                self._cluster.shard_members.request_witness(step.target_node_ids[0])
         if self._step_error:
             log.warning(f"Plan: the step was refused: {self._step_error}")
 
     def _run_cluster_commands(self, *requests: commands.Request) -> None:
         for request in requests:
-            if isinstance(answer := self._cluster.command(request), commands.Refused):
-                self._step_error = answer.text
+            if isinstance(answer := self._cluster.run_command(request), commands.Refused):
+                self._step_error = answer.error_message
                 return
 
-    def _take_over(self, lost_primary_id: str) -> None:
+    def _take_over_lost_primary(self, lost_primary_id: str) -> None:
         has_connected = any(
-            node.primary_id == lost_primary_id and node.is_in_sync for node in self.guard.members
+            node.primary_id == lost_primary_id and node.is_in_sync
+            for node in self.data_guard.cluster_members
         )
         self._run_cluster_commands(commands.Failover(force=True, takeover=True))
         if not (has_connected or self._step_error):
@@ -310,7 +323,9 @@ class NodePlannerHost:
 
     def _leave_shard(self) -> None:
         # A primary discards no keys, but needs the command to leave its empty durable shard.
-        if self._state.myself.is_primary or self.guard.prepare_discard("it is leaving its shard"):
+        if self._gossip_state.myself.is_primary or self.data_guard.prepare_to_discard_keys(
+            "it is leaving its shard"
+        ):
             self._run_cluster_commands(commands.Replicate(None))
         else:
             self._step_error = "it cannot set its keys aside"
@@ -321,20 +336,20 @@ class NodePlannerHost:
         except CommandError as failure:
             self._step_error = failure.text.decode("latin-1").removeprefix("ERR ")
         else:
-            self._migration.start([(step.slots.ranges(), step.node_ids[0])])
+            self._migration.start_exports([(step.slots.ranges(), step.target_node_ids[0])])
 
-    def last_failure(self) -> str:
-        failure, jobs = self._step_error, self._migration.log.jobs
-        step_kind = None if failure or self._last_step is None else self._last_step.verb
-        if step_kind is StepKind.MOVE and jobs:
+    def last_step_failure(self) -> str:
+        failure, jobs = self._step_error, self._migration.job_log.jobs
+        step_kind = None if failure or self._last_step is None else self._last_step.kind
+        if step_kind is StepKind.MOVE_SLOTS and jobs:
             failure = jobs[0].message
-        elif step_kind in (StepKind.RELEASE, StepKind.APPOINT):
+        elif step_kind in (StepKind.RELEASE_MEMBER, StepKind.APPOINT_WITNESS):
             failure = self._cluster.shard_members.last_rejection_reason
         return _printable(f"the step failed: {failure or 'see the log of that node'}")
 
 
 def _build_peer(node: Node, silent_ids: set[str], voter_ids: Container[str]) -> Peer:
-    link = node.link if node.is_linked else None
+    link = node.outbound_link if node.is_linked else None
     return Peer(
         node.node_id,
         node.human_nodename,
@@ -342,9 +357,9 @@ def _build_peer(node: Node, silent_ids: set[str], voter_ids: Container[str]) -> 
         SlotSet(node.slot_mask),
         node.config_epoch,
         node.node_id in silent_ids,
-        node.offset if node.replica_of in silent_ids else 0,
+        node.replication_offset if node.replica_of in silent_ids else 0,
         Address(node.ip, node.cport),
         None if link is None else link.link_id,
-        None if node.inbound is None else node.inbound.link_id,
+        None if node.inbound_link is None else node.inbound_link.link_id,
         not node.slot_mask and node.node_id in voter_ids,
     )

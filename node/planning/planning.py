@@ -29,11 +29,15 @@ _PLANNER_DIRECTIVES: Final = (
     "cluster-shards",
 )
 #: Commands that don't count as manual changes, and so don't pause the planner.
-_NON_PAUSING_COMMANDS: Final = (commands.MeetNode, commands.CountFailureReports, commands.BumpEpoch)
+_COMMANDS_NOT_PAUSING_PLANNER: Final = (
+    commands.MeetNode,
+    commands.CountFailureReports,
+    commands.BumpEpoch,
+)
 #: A reason for waiting is only logged once it has lasted this long.
-_LOG_REASON_AFTER_MS: Final = 3_000
+_LOG_WAIT_REASON_AFTER_MS: Final = 3_000
 #: The retired names are part of every status, and of every reply to a probe.
-_RETIRED_NAMES_BYTES_MAX: Final = 4_096
+_RETIRED_NODE_NAMES_BYTES_MAX: Final = 4_096
 
 
 class NodePlanning:
@@ -58,7 +62,7 @@ class NodePlanning:
         planner = Planner(
             self._host, self._settings(), self._host.load(), now_ms, self._compute_plan
         )
-        self._host.on_addresses = planner.search.on_addresses_resolved
+        self._host.on_seeds_resolved = planner.discovery.on_addresses_resolved
         return planner
 
     def _compute_plan(self, view: PlannerInput) -> Plan:
@@ -93,12 +97,12 @@ class NodePlanning:
 
     def tick(self) -> None:
         now_ms, planner = self._context.clock.monotonic_ms, self._planner
-        guard = self._host.guard
+        guard = self._host.data_guard
         if now_ms < self._next_tick_ms:
             return
         planner.tick(now_ms)
-        guard.members = planner.members
-        self._next_tick_ms = now_ms + planner.sleep_ms
+        guard.cluster_members = planner.members
+        self._next_tick_ms = now_ms + planner.max_tick_delay_ms
         self._log_plan(now_ms)
 
     def wake(self) -> None:
@@ -109,7 +113,7 @@ class NodePlanning:
         if plan.reason != self._reason:
             self._reason, self._reason_since = plan.reason, now_ms
         is_lasting = (
-            plan.state is PlanState.DONE or now_ms - self._reason_since >= _LOG_REASON_AFTER_MS
+            plan.state is PlanState.DONE or now_ms - self._reason_since >= _LOG_WAIT_REASON_AFTER_MS
         )
         if is_lasting and plan.reason != self._last_logged_reason:
             self._last_logged_reason = plan.reason
@@ -124,7 +128,7 @@ class NodePlanning:
         planner, now_ms = self._planner, self._context.clock.monotonic_ms
         sender, address = delivery.sender, Address(delivery.ip, delivery.cport)
         try:
-            message = decode(delivery.text)
+            message = decode(delivery.payload)
         except ValueError as failure:
             self._context.log.verbose(f"Unreadable message from node {sender}: {failure}")
             return
@@ -135,13 +139,13 @@ class NodePlanning:
         elif not delivery.ip:
             planner.receive(sender, delivery.link_id, message, now_ms)
         elif isinstance(message, Identity):
-            planner.search.on_identity(sender, address, message, now_ms)
+            planner.discovery.on_probe_reply(sender, address, message, now_ms)
 
     def on_manual_change(self, request: commands.Request | None) -> None:
         if isinstance(request, commands.Reset):
-            self._host.save(None)
+            self._host.save_declaration(None)
             self._planner = self._new_planner()
-        elif not isinstance(request, _NON_PAUSING_COMMANDS):
+        elif not isinstance(request, _COMMANDS_NOT_PAUSING_PLANNER):
             self._planner.on_manual_change(self._context.clock.monotonic_ms)
         self.wake()
 
@@ -157,18 +161,18 @@ class NodePlanning:
         self.wake()
         self.tick()
 
-    def retire(self, name: str, *, is_retired: bool) -> None:
+    def set_node_retired(self, name: str, *, is_retired: bool) -> None:
         planner, declaration = self._planner, self._planner.declaration
         if declaration is None:
             raise self._not_joined_error()
         if declaration.shape is None:
             raise CommandError(b"ERR The cluster has no shape. Set one with CLUSTER SHAPE")
-        names = set(declaration.retired_names)
+        names = set(declaration.retired_node_names)
         if name not in names and not (name and any(each.name == name for each in planner.members)):
             text = f"ERR No node has the name {name[:MAX_STRING_CHARS]!a}. Names look like"
             raise CommandError(f"{text} {node_name(self._context.config)!a}".encode())
         names = names | {name} if is_retired else names - {name}
-        if is_retired and len(to_json(sorted(names))) > _RETIRED_NAMES_BYTES_MAX:
+        if is_retired and len(to_json(sorted(names))) > _RETIRED_NODE_NAMES_BYTES_MAX:
             raise CommandError(b"ERR Too many retired names. Remove old ones with RETIRE name UNDO")
         planner.set_retired_names(names)
         self._context.log.notice(f"Plan: {name} is {'now' if is_retired else 'not'} retired.")
@@ -181,15 +185,15 @@ class NodePlanning:
 
     @property
     def awaits_restore(self) -> bool:
-        return self._host.restore_fence.is_closed
+        return self._host.restore_fence.is_blocking_clients
 
     def begin_restore(self, session: Session) -> None:
-        self._host.restore_fence.admit(session)
+        self._host.restore_fence.admit_restore_client(session)
 
     def end_restore(self) -> None:
         if self._planner.declaration is None:
             raise self._not_joined_error()
-        self._planner.end_restore()
+        self._planner.stop_awaiting_restore()
         self.wake()
         self.tick()
 
@@ -236,12 +240,12 @@ class NodePlanning:
         return {
             "state": plan.state.value,
             "reason": plan.reason,
-            "step": None if plan.step is None else plan.step.verb.value,
+            "step": None if plan.step is None else plan.step.kind.value,
             "actor": None if plan.step is None else plan.step.actor_id,
             "spares": sorted(plan.spare_ids),
             "needed": self._planner.needed_node_names(),
             "warnings": self._planner.warnings(),
-            "retired": [] if declaration is None else list(declaration.retired_names),
+            "retired": [] if declaration is None else list(declaration.retired_node_names),
             "awaits-restore": int(self.awaits_restore),
             **self.shape_fields(),
         }
@@ -249,14 +253,14 @@ class NodePlanning:
     def info_fields(self) -> list[tuple[str, int | str]]:
         plan = self._displayed_plan()
         restore = "awaited" if self.awaits_restore else "none"
-        set_aside_sizes = self._host.guard.set_aside_files.sizes()
+        set_aside_sizes = self._host.data_guard.set_aside_files.file_sizes()
         return [
             ("cluster_shape", self._shape_text()),
             ("cluster_plan_state", plan.state.value),
             ("cluster_plan_reason", plan.reason),
             ("cluster_plan_pending", int(plan.state not in (PlanState.DONE, PlanState.OFF))),
             ("cluster_plan_blocked", int(plan.state is PlanState.BLOCKED)),
-            ("cluster_plan_steps", self._host.step_count),
+            ("cluster_plan_steps", self._host.executed_step_count),
             ("cluster_plan_reassigned_slots", self._host.reassigned_slot_count),
             ("cluster_restore", "unknown" if self._planner.declaration is None else restore),
             ("cluster_set_aside_files", len(set_aside_sizes)),

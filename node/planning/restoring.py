@@ -11,7 +11,7 @@ from ..dispatch.gate import Gate
 from ..dispatch.registry import Command, Flag
 from ..dispatch.session import ClientFeature, ClientKind, Session
 from ..errors import CommandError
-from ..migration.coordinator import ImportLink
+from ..migration.coordinator import ImportSessionFeature
 
 _AWAITING_RESTORE_ERROR: Final = CommandError(
     b"LOADING The cluster is waiting for 'clustrio cluster restore'"
@@ -25,17 +25,17 @@ class RestoreFence:
 
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
-        self.is_closed = False
+        self.is_blocking_clients = False
 
-    def set_closed(self, is_closed: bool) -> None:
-        self.is_closed = is_closed
+    def set_blocking_clients(self, is_closed: bool) -> None:
+        self.is_blocking_clients = is_closed
         self._gate.set_check(CheckStep.RESTORE, _reject_data_commands if is_closed else None)
 
-    def admit(self, session: Session) -> None:
+    def admit_restore_client(self, session: Session) -> None:
         """Let a client access keys until the wait ends. Raise CommandError if it has ended."""
-        if not self.is_closed:
+        if not self.is_blocking_clients:
             raise _NOT_AWAITING_RESTORE_ERROR
-        session.start(_RestoreClient(self))
+        session.start_feature(_RestoreClient(self))
 
 
 class _RestoreClient(ClientFeature):
@@ -47,17 +47,21 @@ class _RestoreClient(ClientFeature):
     def needs_gate(self, session: Session) -> bool:
         return True
 
-    def check(self, session: Session, command: Command) -> None:
-        if command.is_write and not self._fence.is_closed:
+    def check_command_allowed(self, session: Session, command: Command) -> None:
+        if command.is_write and not self._fence.is_blocking_clients:
             raise _NOT_AWAITING_RESTORE_ERROR
 
 
 def _reject_data_commands(session: Session, command: Command, args: list[bytes]) -> None:
     features = session.features
-    if session.kind is ClientKind.MASTER or _RestoreClient in features or ImportLink in features:
+    if (
+        session.kind is ClientKind.MASTER
+        or _RestoreClient in features
+        or ImportSessionFeature in features
+    ):
         return
     # Administrators and other nodes still need commands without keys, such as DBSIZE.
-    if command.spec.keys or (
-        command.flags & _DATA_ACCESS_FLAGS and not session.account.is_unrestricted
+    if command.spec.key_specs or (
+        command.flags & _DATA_ACCESS_FLAGS and not session.acl_user.is_unrestricted
     ):
         raise _AWAITING_RESTORE_ERROR

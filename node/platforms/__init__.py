@@ -5,9 +5,11 @@ import sys
 from typing import Final
 
 #: Setting this variable to 1 makes Linux run the portable code that all other systems run.
-PORTABLE_ENV_VAR: Final = "CLUSTRIO_PORTABLE"
+FORCE_PORTABLE_CODE_ENV_VAR: Final = "CLUSTRIO_PORTABLE"
 #: Whether to use the features that only Linux has, such as epoll and /proc.
-USES_LINUX_FEATURES: Final = sys.platform == "linux" and os.environ.get(PORTABLE_ENV_VAR) != "1"
+USES_LINUX_FEATURES: Final = (
+    sys.platform == "linux" and os.environ.get(FORCE_PORTABLE_CODE_ENV_VAR) != "1"
+)
 
 
 class UnsupportedError(Exception):

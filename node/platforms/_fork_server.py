@@ -24,7 +24,7 @@ from typing import Final, NoReturn
 
 from setproctitle import setproctitle
 
-from .children import SAVE_TIMEOUT_S
+from .children import ORPHAN_SAVE_TIMEOUT_S
 
 assert sys.platform == "linux"
 
@@ -39,7 +39,7 @@ class _ForkServer:
     def __init__(self) -> None:
         self._request_socket = socket.socket(fileno=os.dup(0))
         self._exit_code_sockets: dict[int, socket.socket] = {}
-        self._pids_saving_data: set[int] = set()
+        self._pids_with_data_to_save: set[int] = set()
         self._wakeup_reader, self._wakeup_writer = socket.socketpair()
         self._wakeup_writer.setblocking(False)
         signal.signal(signal.SIGCHLD, lambda number, frame: None)
@@ -78,7 +78,7 @@ class _ForkServer:
             os.close(file)
         self._exit_code_sockets[pid] = socket.socket(fileno=exit_code_socket)
         if request["saves_data"]:
-            self._pids_saving_data.add(pid)
+            self._pids_with_data_to_save.add(pid)
         return True
 
     def _reap_children(self) -> None:
@@ -86,7 +86,7 @@ class _ForkServer:
             pid, status = os.waitpid(-1, os.WNOHANG)
             if not pid:
                 return
-            self._pids_saving_data.discard(pid)
+            self._pids_with_data_to_save.discard(pid)
             # The client may have gone away.
             with (
                 self._exit_code_sockets.pop(pid) as exit_code_socket,
@@ -100,13 +100,13 @@ class _ForkServer:
         for pid in self._exit_code_sockets:
             for number in (
                 (signal.SIGTERM, signal.SIGCONT)
-                if pid in self._pids_saving_data
+                if pid in self._pids_with_data_to_save
                 else (signal.SIGKILL,)
             ):
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, number)
-        deadline_s = time.monotonic() + SAVE_TIMEOUT_S
-        while self._pids_saving_data and time.monotonic() < deadline_s:
+        deadline_s = time.monotonic() + ORPHAN_SAVE_TIMEOUT_S
+        while self._pids_with_data_to_save and time.monotonic() < deadline_s:
             time.sleep(0.01)
             self._reap_children()
 

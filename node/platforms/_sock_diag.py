@@ -8,13 +8,13 @@ from typing import Final
 _NETLINK_SOCK_DIAG: Final = 4
 _SOCK_DIAG_BY_FAMILY: Final = 20
 _NLM_F_REQUEST: Final = 1
-_ALL_BITS: Final = 0xFFFF_FFFF
+_UINT32_ALL_ONES: Final = 0xFFFF_FFFF
 _TCP_LISTEN: Final = 10
 #: struct nlmsghdr: length, type, flags, sequence number, port ID.
 _NETLINK_HEADER: Final = struct.Struct("=IHHII")
 #: struct inet_diag_req_v2: family, protocol, states, endpoints, interface, cookie.
 _DIAG_REQUEST: Final = struct.Struct("=BB2xI36sIII")
-_ENDPOINTS: Final = struct.Struct("!HH16s16s")
+_SOCKET_ENDPOINTS_STRUCT: Final = struct.Struct("!HH16s16s")
 #: The state, user and inode in struct inet_diag_msg.
 _DIAG_REPLY: Final = struct.Struct("=xB62xII")
 
@@ -50,9 +50,15 @@ def _query_socket(
     if sys.platform != "linux":
         return None
     addresses = (socket.inet_pton(family, each[0]) for each in (local, remote))
-    endpoints = _ENDPOINTS.pack(local[1], remote[1], *addresses)
+    endpoints = _SOCKET_ENDPOINTS_STRUCT.pack(local[1], remote[1], *addresses)
     request = _DIAG_REQUEST.pack(
-        family, socket.IPPROTO_TCP, _ALL_BITS, endpoints, 0, _ALL_BITS, _ALL_BITS
+        family,
+        socket.IPPROTO_TCP,
+        _UINT32_ALL_ONES,
+        endpoints,
+        0,
+        _UINT32_ALL_ONES,
+        _UINT32_ALL_ONES,
     )
     header = _NETLINK_HEADER.pack(
         _NETLINK_HEADER.size + len(request), _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST, 0, 0

@@ -33,12 +33,12 @@ if sys.platform == "win32":
     _INVALID_HANDLE: Final = wintypes.HANDLE(-1).value
     _DACL_SECURITY_INFORMATION: Final = 4
     #: Full access for the system, administrators and the owner, and nothing inherited.
-    _PRIVATE_ACL: Final = "D:P(A;;FA;;;SY)(A;;FA;;;BA)(A;;FA;;;OW)"
+    _OWNER_ONLY_SDDL: Final = "D:P(A;;FA;;;SY)(A;;FA;;;BA)(A;;FA;;;OW)"
     #: An ACL is at most 64 KB.
-    _SECURITY_BYTES_MAX: Final = 65 * 1024
+    _SECURITY_DESCRIPTOR_BYTES_MAX: Final = 65 * 1024
     #: FileRenameInfoEx, and its flags for replacing a file even if it is open.
     _FILE_RENAME_INFO_EX: Final = 22
-    _REPLACE_OPEN_FILE: Final = 3
+    _REPLACE_OPEN_FILE_FLAGS: Final = 3
     _ACCESS_DENIED: Final = 5
     _SHARING_VIOLATION: Final = 32
     _LOCK_VIOLATION: Final = 33
@@ -46,7 +46,7 @@ if sys.platform == "win32":
     _BUSY_FILE_TIMEOUT_S: Final = 1.0
     #: A locked byte can't be read by other processes, so lock one far beyond the end of the file.
     #: This is the upper half of its offset.
-    _LOCKED_OFFSET_HIGH: Final = 1 << 8
+    _LOCK_BYTE_OFFSET_HIGH_DWORD: Final = 1 << 8
     _seek_lock: Final = threading.Lock()
 
     class _SecurityAttributes(ctypes.Structure):
@@ -77,12 +77,14 @@ if sys.platform == "win32":
     )
     _close_handle: Final = _load_win32_function("kernel32", "CloseHandle", _BOOL, _HANDLE)
     _flush: Final = _load_win32_function("kernel32", "FlushFileBuffers", _BOOL, _HANDLE)
-    _lock: Final = _load_win32_function("kernel32", "LockFile", _BOOL, _HANDLE, *[_DWORD] * 4)
-    _unlock: Final = _load_win32_function("kernel32", "UnlockFile", _BOOL, _HANDLE, *[_DWORD] * 4)
+    _lock_file: Final = _load_win32_function("kernel32", "LockFile", _BOOL, _HANDLE, *[_DWORD] * 4)
+    _unlock_file: Final = _load_win32_function(
+        "kernel32", "UnlockFile", _BOOL, _HANDLE, *[_DWORD] * 4
+    )
     _set_file_information: Final = _load_win32_function(
         "kernel32", "SetFileInformationByHandle", _BOOL, _HANDLE, _DWORD, _POINTER, _DWORD
     )
-    _parse_security: Final = _load_win32_function(
+    _sddl_to_security_descriptor: Final = _load_win32_function(
         "advapi32",
         "ConvertStringSecurityDescriptorToSecurityDescriptorW",
         _BOOL,
@@ -117,9 +119,9 @@ if sys.platform == "win32":
             raise OSError(number, text, os.fspath(path))
 
     @cache
-    def _private_attributes() -> _SecurityAttributes:
+    def _owner_only_security_attributes() -> _SecurityAttributes:
         security = wintypes.LPVOID()
-        if not _parse_security(_PRIVATE_ACL, 1, ctypes.byref(security), None):
+        if not _sddl_to_security_descriptor(_OWNER_ONLY_SDDL, 1, ctypes.byref(security), None):
             raise _last_error()
         return _SecurityAttributes(ctypes.sizeof(_SecurityAttributes), security, False)
 
@@ -158,7 +160,7 @@ if sys.platform == "win32":
             if flags & os.O_EXCL
             else _CREATION_DISPOSITIONS[flags & (os.O_CREAT | os.O_TRUNC)]
         )
-        security = None if mode & 0o077 else ctypes.byref(_private_attributes())
+        security = None if mode & 0o077 else ctypes.byref(_owner_only_security_attributes())
         handle = _retry_while_busy(
             lambda: _open_handle(path, access, disposition, _FILE_ATTRIBUTE_NORMAL, security),
             path,
@@ -171,7 +173,7 @@ if sys.platform == "win32":
             raise
 
     @contextmanager
-    def _at_offset(descriptor: int, offset: int) -> Iterator[None]:
+    def _temporarily_seek(descriptor: int, offset: int) -> Iterator[None]:
         with _seek_lock:
             before = os.lseek(descriptor, 0, os.SEEK_CUR)
             os.lseek(descriptor, offset, os.SEEK_SET)
@@ -181,22 +183,24 @@ if sys.platform == "win32":
                 os.lseek(descriptor, before, os.SEEK_SET)
 
     def read_at(descriptor: int, size: int, offset: int, /) -> bytes:
-        with _at_offset(descriptor, offset):
+        with _temporarily_seek(descriptor, offset):
             return os.read(descriptor, size)
 
     def write_at(descriptor: int, data: bytes | memoryview, offset: int, /) -> int:
-        with _at_offset(descriptor, offset):
+        with _temporarily_seek(descriptor, offset):
             return os.write(descriptor, data)
 
     def try_lock(descriptor: int) -> None:
-        if not _lock(msvcrt.get_osfhandle(descriptor), 0, _LOCKED_OFFSET_HIGH, 1, 0):
+        if not _lock_file(msvcrt.get_osfhandle(descriptor), 0, _LOCK_BYTE_OFFSET_HIGH_DWORD, 1, 0):
             failure = _last_error()
             if failure.winerror == _LOCK_VIOLATION:
                 raise BlockingIOError(errno.EAGAIN, "the file is locked")
             raise failure
 
     def unlock(descriptor: int) -> None:
-        if not _unlock(msvcrt.get_osfhandle(descriptor), 0, _LOCKED_OFFSET_HIGH, 1, 0):
+        if not _unlock_file(
+            msvcrt.get_osfhandle(descriptor), 0, _LOCK_BYTE_OFFSET_HIGH_DWORD, 1, 0
+        ):
             raise _last_error()
 
     def sync_directory(path: StrPath) -> None:
@@ -211,7 +215,7 @@ if sys.platform == "win32":
     def _replace_open_file(old: StrPath, new: StrPath) -> bool:
         """Try to rename over an open file, which only NTFS on Windows 10 and later can do."""
         name = os.path.abspath(new).encode("utf-16-le", "surrogatepass")
-        request = struct.pack("IPI", _REPLACE_OPEN_FILE, 0, len(name)) + name + bytes(4)
+        request = struct.pack("IPI", _REPLACE_OPEN_FILE_FLAGS, 0, len(name)) + name + bytes(4)
         with _closing(
             _open_handle(old, _DELETE_ACCESS, _OPEN_EXISTING, _FILE_FLAG_BACKUP_SEMANTICS)
         ) as handle:
@@ -245,7 +249,7 @@ if sys.platform == "win32":
 
     def copy_permissions(source: StrPath, descriptor: int) -> None:
         # Failures are expected on file systems without ACLs, and leave the permissions unchanged.
-        security = ctypes.create_string_buffer(_SECURITY_BYTES_MAX)
+        security = ctypes.create_string_buffer(_SECURITY_DESCRIPTOR_BYTES_MAX)
         needed = ctypes.byref(wintypes.DWORD())
         if not _get_security(
             os.fspath(source), _DACL_SECURITY_INFORMATION, security, len(security), needed

@@ -11,7 +11,7 @@ if sys.platform == "win32":
     _JOB_EXTENDED_LIMIT_INFO_CLASS: Final = 9
     _KILL_ON_JOB_CLOSE: Final = 0x2000
     _BREAKAWAY_OK: Final = 0x800
-    _SET_QUOTA_AND_TERMINATE: Final = 0x101
+    _PROCESS_SET_QUOTA_TERMINATE: Final = 0x101
     _EVENT_MODIFY_STATE: Final = 2
 
     class _JobLimits(ctypes.Structure):
@@ -55,7 +55,7 @@ if sys.platform == "win32":
 
     def add_to_job(job: int, pid: int) -> None:
         """Add a process to a job. Its future children are added automatically."""
-        process = _winapi.OpenProcess(_SET_QUOTA_AND_TERMINATE, False, pid)
+        process = _winapi.OpenProcess(_PROCESS_SET_QUOTA_TERMINATE, False, pid)
         try:
             _check_result(
                 _kernel32.AssignProcessToJobObject(wintypes.HANDLE(job), wintypes.HANDLE(process))

@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 
 #: A standard stream of a child, as `subprocess.Popen` accepts it.
 StandardStream = int | IO[bytes] | None
-#: Whether `limit_writes` works.
-CAN_LIMIT_WRITES: Final = USES_LINUX_FEATURES
+#: Whether `set_file_writes_blocked` works.
+CAN_BLOCK_FILE_WRITES: Final = USES_LINUX_FEATURES
 #: How long a child with `saves_data` may take to exit after its parent has.
-SAVE_TIMEOUT_S: Final = 10
+ORPHAN_SAVE_TIMEOUT_S: Final = 10
 
 
 class Process(Protocol):
@@ -157,11 +157,11 @@ def main_thread_cpu_seconds(pid: int) -> float:
     return cpu_seconds(pid)
 
 
-def limit_writes(pid: int, *, is_limited: bool) -> None:
+def set_file_writes_blocked(pid: int, *, is_limited: bool) -> None:
     """Prevent a process and its children from writing files, or allow it again.
 
-    This requires CAN_LIMIT_WRITES. Only the soft limit is changed, because any user can raise it
-    again.
+    This requires CAN_BLOCK_FILE_WRITES. Only the soft limit is changed, because any user can raise
+    it again.
     """
     if sys.platform == "linux":
         import resource
@@ -180,8 +180,8 @@ def limit_writes(pid: int, *, is_limited: bool) -> None:
                 )
 
 
-def with_limited_writes(args: Sequence[str]) -> list[str]:
-    """Wrap a command so that `limit_writes` is in effect from its start."""
+def command_with_blocked_writes(args: Sequence[str]) -> list[str]:
+    """Wrap a command so that `set_file_writes_blocked` is in effect from its start."""
     return ["/bin/sh", "-c", 'ulimit -S -f 0; exec "$@"', "sh", *args]
 
 
@@ -205,7 +205,7 @@ for _ in range(50):
 """
     _CREATE_SUSPENDED: Final = 4
     #: In a virtual environment, `sys.executable` only launches this, with another process ID.
-    _INTERPRETER: Final[str] = getattr(sys, "_base_executable", sys.executable)
+    _BASE_PYTHON_EXECUTABLE: Final[str] = getattr(sys, "_base_executable", sys.executable)
 
     def _stop_event(pid: int) -> str:
         return f"Global\\clustrio-stop-{pid}"
@@ -246,11 +246,13 @@ for _ in range(50):
 
         def __init__(self, *, shares_terminal: bool, saves_data: bool) -> None:
             self._job = _windows_objects.create_job()
-            self.group = self.before_exec = None
+            self.process_group_id = self.before_exec = None
             # Suspend the child until it is in the job, or its own children could escape.
-            self.flags = _CREATE_SUSPENDED
+            self.creation_flags = _CREATE_SUSPENDED
             if not shares_terminal:
-                self.flags |= subprocess.CREATE_NO_WINDOW | subprocess.CREATE_NEW_PROCESS_GROUP
+                self.creation_flags |= (
+                    subprocess.CREATE_NO_WINDOW | subprocess.CREATE_NEW_PROCESS_GROUP
+                )
 
         def attach(self, pid: int) -> None:
             import psutil
@@ -265,10 +267,13 @@ for _ in range(50):
         args: Sequence[str], environment: Mapping[str, str] | None
     ) -> tuple[Sequence[str], Mapping[str, str] | None]:
         """Bypass the launcher of a virtual environment, in the same way as `multiprocessing`."""
-        if args[0] != sys.executable or sys.executable == _INTERPRETER:
+        if args[0] != sys.executable or sys.executable == _BASE_PYTHON_EXECUTABLE:
             return args, environment
         inherited = os.environ if environment is None else environment
-        return [_INTERPRETER, *args[1:]], {**inherited, "__PYVENV_LAUNCHER__": sys.executable}
+        return [_BASE_PYTHON_EXECUTABLE, *args[1:]], {
+            **inherited,
+            "__PYVENV_LAUNCHER__": sys.executable,
+        }
 
     def start_independent(
         args: Sequence[str], *, has_console: bool = True, **options: Any
@@ -282,9 +287,9 @@ for _ in range(50):
             # This process is in a job that can't be left, as on some CI services.
             return subprocess.Popen(args, creationflags=flags, **options)
 
-    def _start_remover(path: Path) -> subprocess.Popen[bytes]:
+    def _start_directory_remover(path: Path) -> subprocess.Popen[bytes]:
         return start_independent(
-            [_INTERPRETER, "-I", "-S", "-c", _REMOVE_DIRECTORY_SCRIPT, str(path)],
+            [_BASE_PYTHON_EXECUTABLE, "-I", "-S", "-c", _REMOVE_DIRECTORY_SCRIPT, str(path)],
             has_console=False,
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
@@ -297,7 +302,7 @@ else:
     _KILL_GROUP_SCRIPT: Final = "trap '' HUP; read _; kill -s KILL 0"
     _GRACEFUL_KILL_SCRIPT: Final = f"""
 trap '' HUP TERM; read pid; read _; kill -s TERM $pid; kill -s CONT $pid
-n=0; while kill -s 0 $pid && [ $((n += 1)) -le {SAVE_TIMEOUT_S} ]; do sleep 1; done; kill -s KILL 0
+n=0; while kill -s 0 $pid && [ $((n += 1)) -le {ORPHAN_SAVE_TIMEOUT_S} ]; do sleep 1; done; kill -s KILL 0
 """
     _KILL_BY_PID_SCRIPT: Final = "trap '' HUP; read pid; read _; kill -s KILL $pid"
     #: Servers that haven't been killed yet may still create files, hence the retry.
@@ -354,8 +359,8 @@ n=0; while kill -s 0 $pid && [ $((n += 1)) -le {SAVE_TIMEOUT_S} ]; do sleep 1; d
             self._watcher = _start_watcher(
                 script, "clustrio-watcher", in_new_session=shares_terminal
             )
-            self.group = None if shares_terminal else self._watcher.pid
-            self.flags = 0
+            self.process_group_id = None if shares_terminal else self._watcher.pid
+            self.creation_flags = 0
             # The watcher only finds a child outside its group by its ID. Such a child sends the ID
             # itself, because this process could be killed before it has done so.
             self.before_exec = self._send_own_pid if shares_terminal else None
@@ -389,7 +394,7 @@ n=0; while kill -s 0 $pid && [ $((n += 1)) -le {SAVE_TIMEOUT_S} ]; do sleep 1; d
         """Start a process that outlives this one and its terminal. The options are `Popen`'s."""
         return subprocess.Popen(args, start_new_session=True, **options)
 
-    def _start_remover(path: Path) -> subprocess.Popen[bytes]:
+    def _start_directory_remover(path: Path) -> subprocess.Popen[bytes]:
         return _start_watcher(_REMOVE_DIRECTORY_SCRIPT, str(path), in_new_session=True)
 
 
@@ -443,8 +448,8 @@ def start(
 
     shares_terminal: let the child use the terminal, receive Ctrl-C and inherit descriptors, as if a
         shell had started it. By default, Ctrl-C doesn't reach the child.
-    saves_data: when this process exits, send SIGTERM first and wait for SAVE_TIMEOUT_S. Windows
-        always kills the child immediately.
+    saves_data: when this process exits, send SIGTERM first and wait for ORPHAN_SAVE_TIMEOUT_S.
+        Windows always kills the child immediately.
     """
     args, environment = bypass_venv_launcher(args, environment)
     killer = _ChildKiller(shares_terminal=shares_terminal, saves_data=saves_data)
@@ -458,11 +463,11 @@ def start(
             stdout=stdout,
             stderr=stderr,
             close_fds=not shares_terminal,
-            # Keep ignoring SIGXFSZ, or `limit_writes` would kill the child.
+            # Keep ignoring SIGXFSZ, or `set_file_writes_blocked` would kill the child.
             restore_signals=shares_terminal,
-            process_group=killer.group,
+            process_group=killer.process_group_id,
             preexec_fn=killer.before_exec,
-            creationflags=killer.flags,
+            creationflags=killer.creation_flags,
         )
         child._killers = []
         undo.callback(child.wait)
@@ -478,16 +483,16 @@ class DirectoryRemover:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._watcher = _start_remover(path)
+        self._remover_process = _start_directory_remover(path)
 
     def remove(self) -> None:
         """Remove the directory now. This method is idempotent."""
         shutil.rmtree(self._path, ignore_errors=True)
-        if self._watcher.returncode is None:
+        if self._remover_process.returncode is None:
             if not self._path.exists():
-                self._watcher.kill()
+                self._remover_process.kill()
             # Otherwise, the watcher retries: on Windows, a virus scanner may have a file open.
-            self._watcher.communicate(b"\n")
+            self._remover_process.communicate(b"\n")
 
 
 # --- the machine ----------------------------------------------------------------------------------

@@ -63,13 +63,13 @@ if sys.platform == "win32":
     def open_for_reading(path: StrPath) -> BinaryIO:
         return open(path, "rb", opener=open_descriptor)
 
-    def is_file_name(name: str) -> bool:
-        return is_windows_file_name(name)
+    def is_valid_file_name(name: str) -> bool:
+        return is_valid_windows_file_name(name)
 
     def is_owned_by_current_user(path: StrPath) -> bool:
         return True
 
-    def user_suffix() -> str:
+    def per_user_temp_suffix() -> str:
         return ""
 
     def describe_unsafe_permissions(path: StrPath, descriptor: int) -> str | None:
@@ -131,7 +131,7 @@ else:
             os.fchown(descriptor, status.st_uid, status.st_gid)
         os.fchmod(descriptor, stat.S_IMODE(status.st_mode))
 
-    def is_file_name(name: str) -> bool:
+    def is_valid_file_name(name: str) -> bool:
         """Return whether `name` is a single part of a path, with no special meaning on Windows."""
         return "/" not in name and "\0" not in name
 
@@ -139,7 +139,7 @@ else:
         """Return whether a file belongs to the current user. Windows doesn't check this."""
         return os.stat(path).st_uid == os.getuid()
 
-    def user_suffix() -> str:
+    def per_user_temp_suffix() -> str:
         """Return a suffix that keeps users apart in the temporary directory, if they share it."""
         return f"-{os.getuid()}"
 
@@ -192,7 +192,7 @@ def matching_paths(pattern: str) -> list[str]:
 # --- helpers that only use the primitives ---------------------------------------------------------
 
 
-def is_windows_file_name(name: str) -> bool:
+def is_valid_windows_file_name(name: str) -> bool:
     """Return whether Windows takes `name` for an ordinary file in the current directory."""
     return _WINDOWS_SPECIAL_NAME.search(name) is None
 

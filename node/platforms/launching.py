@@ -21,7 +21,9 @@ class ForkServer:
     """Starts child processes. The fork server itself is started on first use, if at all."""
 
     def __init__(self, server_module: str) -> None:
-        """`server_module` is a program that imports what children share, and calls `serve`."""
+        """`server_module` is a program that imports what children share, and calls
+        `run_fork_server`.
+        """
         if sys.platform == "linux":
             self._client = ForkClient(server_module)
 
@@ -58,7 +60,7 @@ class ForkServer:
         )
 
 
-def serve() -> None:
+def run_fork_server() -> None:
     """Act as the fork server until its client exits."""
     if sys.platform == "linux":
         from . import _fork_server

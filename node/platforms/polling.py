@@ -34,7 +34,7 @@ POLLING_API_NAME: Final = (
 )
 
 #: The compiled core serves only this many events of each poll, and ignores the rest.
-_EVENTS_MAX: Final = 1024
+_EVENTS_PER_POLL_MAX: Final = 1024
 _WAIT_MAX_MS: Final = 3_600_000
 
 #: Pairs of a descriptor and an event mask.
@@ -74,9 +74,9 @@ if sys.platform == "win32":
     from time import perf_counter
 
     #: Shorter waits use busy polling, because Windows would round them up to 16 ms.
-    _SLEEP_MIN_MS: Final = 1
+    _BUSY_POLL_BELOW_MS: Final = 1
 
-    class _Poll:
+    class _WinsockSelectPoll:
         """The interface of `select.poll`, implemented with Winsock's `select`.
 
         Python's `select.select` is limited to 512 sockets, but Winsock accepts sets of any size.
@@ -98,19 +98,19 @@ if sys.platform == "win32":
             self._sets = []
 
         def poll(self, timeout_ms: float) -> Events:
-            if timeout_ms >= _SLEEP_MIN_MS:
+            if timeout_ms >= _BUSY_POLL_BELOW_MS:
                 return self._select(int(timeout_ms))
             deadline_s = perf_counter() + timeout_ms / 1000
             while not (events := self._select(0)) and perf_counter() < deadline_s:
                 pass
             return events
 
-        def _build_set(self, event: int) -> "array[int]":
+        def _build_fd_set(self, event: int) -> "array[int]":
             handles = [each for each, mask in self._masks.items() if mask & event]
             return array("Q" if sys.maxsize > 1 << 32 else "L", [len(handles), *handles])
 
         def _select(self, timeout_ms: int) -> Events:
-            self._sets = self._sets or [self._build_set(READABLE), self._build_set(WRITABLE)]
+            self._sets = self._sets or [self._build_fd_set(READABLE), self._build_fd_set(WRITABLE)]
             # Winsock reduces the sets to the ready sockets, so it gets copies.
             readable, writable = self._sets[0][:], self._sets[1][:]
             count = sockets.winsock.select(
@@ -130,7 +130,7 @@ if sys.platform == "win32":
             return list(events.items())
 
 else:
-    _Poll = select.poll
+    _WinsockSelectPoll = select.poll
 
 
 class PortablePoller:
@@ -143,7 +143,7 @@ class PortablePoller:
     epoll = -1
 
     def __init__(self) -> None:
-        self._poll = _Poll()
+        self._poll = _WinsockSelectPoll()
         self._masks: dict[int, int] = {}
         self._wakeup_reader, self._wakeup_writer = sockets.open_wakeup_channel()
         self._poll.register(self._wakeup_reader, READABLE)
@@ -151,16 +151,18 @@ class PortablePoller:
         #: Locked for as long as the thread may be using `_poll`.
         self._poll_thread_lock = threading.Lock()
         self._wakeup_event = trio.Event()
-        self._rotation_offset = 0
+        self._event_fairness_offset = 0
 
     def poll(self, timeout_s: float) -> Events:
         """Block for up to `timeout_s`, and return the events."""
         if self._poll_thread_lock.locked():
             self._interrupt_poll_thread()
         events = self._poll.poll(timeout_s * 1000)
-        if len(events) > _EVENTS_MAX:
+        if len(events) > _EVENTS_PER_POLL_MAX:
             # The order is always the same, so the last sockets would never be served.
-            first = self._rotation_offset = (self._rotation_offset + _EVENTS_MAX) % len(events)
+            first = self._event_fairness_offset = (
+                self._event_fairness_offset + _EVENTS_PER_POLL_MAX
+            ) % len(events)
             return events[first:] + events[:first]
         return events
 

@@ -21,7 +21,7 @@ _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 _MMAP_THRESHOLD_BYTES: Final = 4 << 20
 #: The size of macOS' `rusage_info_v0` in 64-bit words, and the index of `ri_phys_footprint`.
-_RUSAGE_INFO_WORDS: Final = 12
+_RUSAGE_INFO_UINT64_COUNT: Final = 12
 _PHYS_FOOTPRINT_INDEX: Final = 9
 
 current_pid = os.getpid
@@ -199,12 +199,12 @@ class MemoryGauge:
 
     def __init__(self) -> None:
         # Keep the file open, so that measuring still works when descriptors run out.
-        self._statm = os.open(_STATM_PATH, os.O_RDONLY) if USES_LINUX_FEATURES else None
+        self._statm_descriptor = os.open(_STATM_PATH, os.O_RDONLY) if USES_LINUX_FEATURES else None
         self._last_bytes = 0
 
-    def read_bytes(self) -> int:
-        if sys.platform == "linux" and self._statm is not None:
-            _, resident, shared, *_ = os.pread(self._statm, 100, 0).split()
+    def measure_used_bytes(self) -> int:
+        if sys.platform == "linux" and self._statm_descriptor is not None:
+            _, resident, shared, *_ = os.pread(self._statm_descriptor, 100, 0).split()
             return (int(resident) - int(shared)) * os.sysconf("SC_PAGE_SIZE")
         # If descriptors have run out, the peak would be a worse guess than the last value.
         with suppress(OSError):
@@ -214,9 +214,9 @@ class MemoryGauge:
         return self._last_bytes
 
     def close(self) -> None:
-        if self._statm is not None:
-            os.close(self._statm)
-            self._statm = None
+        if self._statm_descriptor is not None:
+            os.close(self._statm_descriptor)
+            self._statm_descriptor = None
 
 
 def _macos_footprint_bytes() -> int:
@@ -225,7 +225,7 @@ def _macos_footprint_bytes() -> int:
         return 0
     import ctypes
 
-    usage = (ctypes.c_uint64 * _RUSAGE_INFO_WORDS)()
+    usage = (ctypes.c_uint64 * _RUSAGE_INFO_UINT64_COUNT)()
     return int(usage[_PHYS_FOOTPRINT_INDEX]) if read_usage(os.getpid(), 0, usage) == 0 else 0
 
 
@@ -254,10 +254,10 @@ def tune_allocator() -> None:
 
 def cgroup_memory_limit_bytes() -> int:
     """Return the process's tightest cgroup memory limit, or 0. May raise OSError."""
-    return cgroup_memory_limit_under(Path("/")) if sys.platform == "linux" else 0
+    return cgroup_memory_limit_at_root(Path("/")) if sys.platform == "linux" else 0
 
 
-def cgroup_memory_limit_under(root: Path) -> int:
+def cgroup_memory_limit_at_root(root: Path) -> int:
     """Return the tightest cgroup memory limit in a Linux file system tree, or 0."""
     limits: list[int] = []
     for line in _read_optional_file(root / "proc/self/cgroup").splitlines():

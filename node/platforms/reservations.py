@@ -19,7 +19,7 @@ if sys.platform == "win32":
     from . import _windows_objects
 
     @contextlib.contextmanager
-    def _reserve_name(name: str) -> Iterator[None]:
+    def _hold_system_wide_name(name: str) -> Iterator[None]:
         try:
             event, is_new = _windows_objects.create_event(f"Global\\clustrio-{name}")
         except PermissionError:
@@ -34,7 +34,7 @@ if sys.platform == "win32":
     def locked_directory(path: Path) -> contextlib.AbstractContextManager[None]:
         """Lock a directory. Entering raises BlockingIOError if it is already locked."""
         name = os.fsencode(os.path.normcase(os.path.realpath(path)))
-        return _reserve_name(hashlib.sha256(name).hexdigest())
+        return _hold_system_wide_name(hashlib.sha256(name).hexdigest())
 
     def _bind(holder: socket.socket, address: tuple[str, int]) -> None:
         try:
@@ -47,7 +47,7 @@ else:
     from . import files
 
     @contextlib.contextmanager
-    def _reserve_name(name: str) -> Iterator[None]:
+    def _hold_system_wide_name(name: str) -> Iterator[None]:
         if USES_LINUX_FEATURES:
             # Abstract socket names, like ports, are shared by all users of a network namespace.
             with socket.socket(socket.AF_UNIX) as holder:
@@ -59,7 +59,7 @@ else:
             return
         import tempfile
 
-        directory = Path(tempfile.gettempdir()) / f"clustrio-locks{files.user_suffix()}"
+        directory = Path(tempfile.gettempdir()) / f"clustrio-locks{files.per_user_temp_suffix()}"
         directory.mkdir(mode=0o700, exist_ok=True)
         with _lock_path(directory / name, os.O_CREAT | os.O_NOFOLLOW):
             yield
@@ -95,11 +95,11 @@ def reserved_port(host: str, port: int) -> Iterator[None]:
         if USES_LINUX_FEATURES:
             # A socket that never listens doesn't block a server that also sets SO_REUSEADDR.
             _bind(stack.enter_context(socket.socket()), (host, port))
-            stack.enter_context(_reserve_name(f"port-{port}"))
+            stack.enter_context(_hold_system_wide_name(f"port-{port}"))
         else:
             # Lock first, because the probes would disturb the port's owner. Other systems let a
             # socket bind `host` while another program listens on all addresses, so probe both.
-            stack.enter_context(_reserve_name(f"port-{port}"))
+            stack.enter_context(_hold_system_wide_name(f"port-{port}"))
             for address in (host, ""):
                 with socket.socket() as probe:
                     _bind(probe, (address, port))

@@ -31,7 +31,7 @@ if sys.platform == "win32":
         escaped = re.sub(r'(\\+)("|\Z)', r"\1\1\2", arg).replace('"', '""')
         return f'"{escaped}"'
 
-    def command_line(args: Sequence[str]) -> Sequence[str]:
+    def resolve_command_for_popen(args: Sequence[str]) -> Sequence[str]:
         """Return what to pass to `Popen` so that it finds the same program as a shell would.
 
         Windows itself only looks for `.exe` files, and prefers the interpreter's directory to PATH.
@@ -43,13 +43,17 @@ if sys.platform == "win32":
         interpreter = os.environ.get("COMSPEC", "cmd.exe")
         return f'"{interpreter}" /d /s /c "{join([os.path.normpath(program), *args[1:]])}"'
 
-    def untrusted_command_line(args: Sequence[str]) -> Sequence[str]:
-        """Like `command_line`, for arguments that must not be able to run other commands."""
-        line = command_line(args)
+    def resolve_untrusted_command(args: Sequence[str]) -> Sequence[str]:
+        """Like `resolve_command_for_popen`, for arguments that must not be able to run other
+        commands.
+        """
+        line = resolve_command_for_popen(args)
         if not isinstance(line, str):
             return line
         # There is no reliable way to escape these characters for a batch file.
-        return command_line([args[0], *(re.sub(r'["%!\0-\x1f]', "_", each) for each in args[1:])])
+        return resolve_command_for_popen(
+            [args[0], *(re.sub(r'["%!\0-\x1f]', "_", each) for each in args[1:])]
+        )
 
     def _was_signal_sent_to_children(signal_number: int) -> bool:
         return True
@@ -74,11 +78,11 @@ else:
         """Quote an argument for the user's shell. On Windows, that is cmd.exe or PowerShell."""
         return shlex.quote(arg)
 
-    def command_line(args: Sequence[str]) -> Sequence[str]:
+    def resolve_command_for_popen(args: Sequence[str]) -> Sequence[str]:
         """Return what to pass to `Popen` so that it finds the same program as a shell would."""
         return args
 
-    untrusted_command_line = command_line
+    resolve_untrusted_command = resolve_command_for_popen
 
     def _was_signal_sent_to_children(signal_number: int) -> bool:
         """Return whether a signal came from the terminal, which also sends it to the children."""
@@ -143,7 +147,7 @@ def run_in_foreground(args: Sequence[str], environment: Mapping[str, str]) -> in
         if signal.getsignal(signal_number) is not signal.SIG_IGN:
             signal.signal(signal_number, forward)
     child = children.start(
-        command_line(args), environment=environment, stdin=None, shares_terminal=True
+        resolve_command_for_popen(args), environment=environment, stdin=None, shares_terminal=True
     )
     for pending in pending_signals:
         # Windows can only terminate a process.

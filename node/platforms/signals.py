@@ -61,11 +61,11 @@ def handling_interrupts(action: Callable[[], None]) -> Iterator[None]:
         signal.signal(signal.SIGINT, before)
 
 
-def handle_alarms(handler: Callable[[FrameType | None], None]) -> None:
-    """Set the handler for `send_alarm`. This only works in the main thread."""
+def set_alarm_handler(handler: Callable[[FrameType | None], None]) -> None:
+    """Set the handler for `send_alarm_to_main_thread`. This only works in the main thread."""
     signal.signal(_ALARM_SIGNAL, lambda _, frame: handler(frame))
 
 
-def send_alarm() -> None:
+def send_alarm_to_main_thread() -> None:
     """Make the main thread call the alarm handler with the frame that it is executing."""
     _thread.interrupt_main(_ALARM_SIGNAL)

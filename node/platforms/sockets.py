@@ -29,7 +29,7 @@ ResolutionError = socket.gaierror
 _SOCK_STREAM: Final = int(socket.SOCK_STREAM)
 _KEEPALIVE_PROBES: Final = 3
 #: A `struct linger` that is enabled, with a timeout of 0.
-_NO_LINGER: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
+_ZERO_TIMEOUT_LINGER: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 
 if sys.platform == "darwin":
     _KEEPALIVE_IDLE: Final = socket.TCP_KEEPALIVE
@@ -107,7 +107,9 @@ if sys.platform == "win32":
         reader, writer = open_pair()
         return reader.detach(), writer.detach()
 
-    async def start_child(command: list[str], passed: list[socket.socket]) -> trio.Process:
+    async def start_child_with_sockets(
+        command: list[str], passed: list[socket.socket]
+    ) -> trio.Process:
         """Start a Python process that calls `receive_passed`. `stdout` also has its errors."""
         # Sockets are shared with a process ID, which must not be that of a launcher.
         args, environment = children.bypass_venv_launcher(command, None)
@@ -129,9 +131,9 @@ if sys.platform == "win32":
         return child
 
     def receive_passed() -> list[socket.socket]:
-        """Return the sockets that `start_child` has passed to this process."""
+        """Return the sockets that `start_child_with_sockets` has passed to this process."""
         shares = sys.stdin.read().split()
-        return [_prepare_passed_socket(socket.fromshare(bytes.fromhex(each))) for each in shares]
+        return [_prepare_inherited_socket(socket.fromshare(bytes.fromhex(each))) for each in shares]
 
     async def connect(host: str, port: int, source: str | None = None) -> trio.SocketStream:
         """Open a TCP connection, optionally from the local address `source`."""
@@ -196,7 +198,9 @@ else:
         # A socket pair would be full after a few hundred writes of one byte.
         return os.pipe()
 
-    async def start_child(command: list[str], passed: list[socket.socket]) -> trio.Process:
+    async def start_child_with_sockets(
+        command: list[str], passed: list[socket.socket]
+    ) -> trio.Process:
         """Start a Python process that calls `receive_passed`. `stdout` also has its errors."""
         descriptors = [each.fileno() for each in passed]
         return await trio.lowlevel.open_process(
@@ -209,9 +213,9 @@ else:
         )
 
     def receive_passed() -> list[socket.socket]:
-        """Return the sockets that `start_child` has passed to this process."""
+        """Return the sockets that `start_child_with_sockets` has passed to this process."""
         descriptors = os.environ.pop(_PASSED_SOCKETS_ENV_VAR).split()
-        return [_prepare_passed_socket(socket.socket(fileno=int(each))) for each in descriptors]
+        return [_prepare_inherited_socket(socket.socket(fileno=int(each))) for each in descriptors]
 
     async def connect(host: str, port: int, source: str | None = None) -> trio.SocketStream:
         """Open a TCP connection, optionally from the local address `source`."""
@@ -321,7 +325,7 @@ def set_no_delay(connection: socket.socket, is_on: bool) -> None:
 def reset_on_close(connection: socket.socket | trio.socket.SocketType) -> None:
     """Make closing a socket, or the end of the process, discard the data that isn't delivered."""
     with suppress(OSError):
-        connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _ZERO_TIMEOUT_LINGER)
 
 
 def set_tcp_options(connection: socket.socket, keepalive_s: int) -> None:
@@ -345,13 +349,13 @@ def connect_blocking(host: str, port: int, timeout_s: float) -> socket.socket:
     return connecting.connect(host, port, timeout_s)
 
 
-def _prepare_passed_socket(passed: socket.socket) -> socket.socket:
+def _prepare_inherited_socket(passed: socket.socket) -> socket.socket:
     passed.set_inheritable(False)
     passed.setblocking(True)
     return passed
 
 
-def divert_to_local_peer(connection: socket.socket) -> tuple[socket.socket, socket.socket]:
+def rebind_to_socket_pair(connection: socket.socket) -> tuple[socket.socket, socket.socket]:
     """Reconnect a non-blocking socket object to a new local peer, under a new descriptor.
 
     Returns a socket for the original connection, and the new peer.

@@ -2,7 +2,7 @@
 
 On Windows, a pipe uses a legacy code page and CRLF, writing to a closed pipe fails with EINVAL, the
 null device claims to be a terminal, and a console ignores escape sequences unless asked not to.
-`prepare_streams` removes these differences, so the rest of the program can ignore them.
+`normalize_standard_streams` removes these differences, so the rest of the program can ignore them.
 """
 
 import codecs
@@ -39,7 +39,7 @@ if sys.platform == "win32":
                     raise
                 raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE)) from None
 
-    def _adapt_stream(name: str) -> None:
+    def _adapt_windows_stream(name: str) -> None:
         stream = getattr(sys, name)
         if stream is None or stream is not getattr(sys, f"__{name}__"):
             return
@@ -64,18 +64,18 @@ if sys.platform == "win32":
 
 else:
 
-    def _adapt_stream(name: str) -> None:
+    def _adapt_windows_stream(name: str) -> None:
         """Do nothing: the streams already behave as the program expects."""
 
 
-def prepare_streams() -> None:
+def normalize_standard_streams() -> None:
     """Make the standard streams behave alike on all systems. Call this before using them.
 
     Afterwards, printing never raises UnicodeEncodeError, and invalid input is decoded to surrogate
     escapes.
     """
     for name in ("stdin", "stdout", "stderr"):
-        _adapt_stream(name)
+        _adapt_windows_stream(name)
     stdin, stdout = sys.stdin, sys.stdout
     if stdin is sys.__stdin__ and isinstance(stdin, io.TextIOWrapper):
         stdin.reconfigure(errors="surrogateescape")
@@ -90,7 +90,7 @@ def is_unicode_encoding(encoding: str | None) -> bool:
     return encoding is None or codecs.lookup(encoding).name.startswith("utf")
 
 
-def discard_output() -> None:
+def redirect_stdout_to_null() -> None:
     """Send standard output to the null device, so that flushing it at exit can't fail."""
     null = os.open(os.devnull, os.O_WRONLY)
     os.dup2(null, sys.stdout.fileno())

@@ -17,7 +17,7 @@ User = int | str
 #: Windows only lists all connections of the machine, which is too slow to do for each client.
 _CAN_LIST_CONNECTIONS: Final[bool] = sys.platform != "win32"
 #: A listing of connections can miss one while others are being opened and closed.
-_LOOKUP_ATTEMPTS: Final = 2
+_CONNECTION_LOOKUP_ATTEMPTS: Final = 2
 #: The last other process that was found at the end of a connection. It is likely to connect again.
 _last_peer_pid: list[int] = []
 
@@ -70,8 +70,8 @@ def is_connection_from_user(connection: socket.socket, user: User) -> bool:
         endpoints = connection.getpeername()[:2], connection.getsockname()[:2]
     except OSError:
         return False
-    for _ in range(_LOOKUP_ATTEMPTS):
-        for pid in _candidate_pids(endpoints):
+    for _ in range(_CONNECTION_LOOKUP_ATTEMPTS):
+        for pid in _possible_peer_pids(endpoints):
             with contextlib.suppress(psutil.Error, OSError, RuntimeError):
                 process = psutil.Process(pid)
                 if any(_has_endpoints(each, endpoints) for each in process.net_connections("tcp")):
@@ -91,7 +91,7 @@ def _has_endpoints(found: tuple[object, ...], endpoints: tuple[tuple[str, int], 
     )
 
 
-def _candidate_pids(endpoints: tuple[tuple[str, int], ...]) -> Iterator[int]:
+def _possible_peer_pids(endpoints: tuple[tuple[str, int], ...]) -> Iterator[int]:
     """Yield the processes that may own a connection, starting with the most likely ones."""
     import psutil
 

@@ -53,7 +53,7 @@ class Backlog:
         """Return whether a replica can resume from `offset`."""
         return self.first_offset <= offset <= self.next_offset
 
-    def since(self, offset: int) -> list[bytes]:
+    def chunks_since(self, offset: int) -> list[bytes]:
         """Return all data starting at `offset`, which must be in the backlog."""
         remaining = self.next_offset - offset
         found: list[bytes] = []

@@ -12,7 +12,7 @@ PING: Final = encode_command((b"PING",))
 _KEEPALIVE_INTERVAL_MS: Final = 1000
 #: Pauses during which pings are suspended, because the offset must not change while a replica
 #: catches up. CLIENT PAUSE isn't included: without pings, replicas would consider the primary lost.
-_PAUSES_WITHOUT_PINGS: Final = ("failover", "failover-command", "shutdown")
+_PAUSE_REASONS_WITHOUT_PINGS: Final = ("failover", "failover-command", "shutdown")
 
 
 class ReplicationCron:
@@ -39,7 +39,7 @@ class ReplicationCron:
         self._send_keepalives(clock.monotonic_ms)
         self._ping_replicas_if_due(clock.monotonic_ms)
         for replica in list(self._replication.replicas):
-            self._enforce_limits(replica, clock.steady_ms)
+            self._enforce_replica_limits(replica, clock.unfrozen_now_ms)
 
     def _send_keepalives(self, now_ms: int) -> None:
         """Send keepalives to replicas that are waiting for a snapshot."""
@@ -56,18 +56,18 @@ class ReplicationCron:
         if (
             is_due
             and not self._replication.is_replica
-            and not self._holds.is_paused_for(_PAUSES_WITHOUT_PINGS)
+            and not self._holds.is_paused_for(_PAUSE_REASONS_WITHOUT_PINGS)
         ):
             self._last_ping_ms = now_ms
-            self._replication.feed(PING)
+            self._replication.append_to_stream(PING)
 
-    def _enforce_limits(self, replica: ConnectedReplica, now_ms: int) -> None:
+    def _enforce_replica_limits(self, replica: ConnectedReplica, now_ms: int) -> None:
         """Disconnect a replica that has timed out, or exceeds its output limit."""
         log, silence_ms = self._context.log, replica.idle_ms(now_ms)
-        name = self._replication.name(replica)
+        name = self._replication.replica_log_name(replica)
         if replica.is_online and silence_ms > self._context.config.repl_timeout * 1000:
             if not replica.uses_legacy_sync:
                 log.warning(f"Disconnecting timedout replica (streaming sync): {name}")
                 replica.session.close(after_reply=False)
-        elif self._output_limits.is_exceeded(replica.session):
+        elif self._output_limits.disconnect_if_exceeded(replica.session):
             replica.session.close(after_reply=False)

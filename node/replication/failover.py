@@ -36,29 +36,34 @@ class Failover:
         self._is_forced = False
         self._deadline_ms: int | None = None
 
-    def begin(self, target: tuple[str, int] | None, timeout_ms: int, is_forced: bool) -> None:
+    def start_offset(
+        self, target: tuple[str, int] | None, timeout_ms: int, is_forced: bool
+    ) -> None:
         """Pause writes and wait for a replica to catch up."""
         self._target, self._is_forced = target, is_forced
-        self._deadline_ms = self._context.clock.steady_ms + timeout_ms if timeout_ms else None
+        self._deadline_ms = self._context.clock.unfrozen_now_ms + timeout_ms if timeout_ms else None
         self.state = FailoverState.WAITING_FOR_SYNC
         self._holds.pause(_PAUSE_REASON, PauseMode.WRITE, FOREVER_MS)
         self._context.log.notice(f"FAILOVER requested to {self._target_name}.")
         self._replication.request_acks()
-        self.check()
+        self.advance()
 
-    def check(self) -> None:
+    def advance(self) -> None:
         """Advance the failover. Called on every tick and whenever a replica's state changes."""
         if self.state is not FailoverState.WAITING_FOR_SYNC:
             return
         ready = next(
-            (replica for replica in self._candidates() if self._is_caught_up(replica)), None
+            (replica for replica in self._candidate_replicas() if self._is_caught_up(replica)), None
         )
         if ready is not None:
             self._context.log.notice(
                 f"Failover target {ready.ip}:{ready.port} is synced, failing over."
             )
             self._hand_over((ready.ip, ready.port))
-        elif self._deadline_ms is not None and self._context.clock.steady_ms >= self._deadline_ms:
+        elif (
+            self._deadline_ms is not None
+            and self._context.clock.unfrozen_now_ms >= self._deadline_ms
+        ):
             if self._is_forced and self._target is not None:
                 host, port = self._target
                 self._context.log.notice(
@@ -72,7 +77,7 @@ class Failover:
     def _target_name(self) -> str:
         return "any replica" if self._target is None else "{}:{}".format(*self._target)
 
-    def _candidates(self) -> list[ConnectedReplica]:
+    def _candidate_replicas(self) -> list[ConnectedReplica]:
         return [
             replica
             for replica in self._replication.replicas
@@ -83,14 +88,14 @@ class Failover:
     def _is_caught_up(self, replica: ConnectedReplica) -> bool:
         if self._holds.are_keys_locked:
             return False  # A MIGRATE that started before the pause has yet to delete its keys.
-        return replica.confirmed_offset >= self._replication.offset
+        return replica.raw_acked_offset >= self._replication.offset
 
     def _hand_over(self, target: tuple[str, int]) -> None:
         self.state = FailoverState.IN_PROGRESS
         self._replication.is_failing_over = True
-        self._replication.follow(*target)
+        self._replication.replicate_from(*target)
 
-    def on_accepted(self) -> None:
+    def on_target_took_over(self) -> None:
         """Resume clients after the target has taken over. This node is now a replica."""
         if self.state is FailoverState.IN_PROGRESS:
             self._finish()

@@ -40,9 +40,9 @@ _INFO_STATE_NAMES = {
 #: The first major version of Valkey with its own RDB format.
 _VALKEY_RDB_FORMAT_MIN_VERSION: Final = 9
 #: With more unsent output than this, the stream of an online replica is spooled.
-_OUTPUT_MAX_BYTES: Final = 4 * 1024 * 1024
-#: The minimum amount that `catch_up` sends.
-_CATCH_UP_STEP_BYTES: Final = MEMORY_LIMIT_BYTES // 2
+_SPOOL_OUTPUT_ABOVE_BYTES: Final = 4 * 1024 * 1024
+#: The minimum amount that `send_spooled_chunks` sends.
+_SPOOLED_SEND_MIN_BYTES: Final = MEMORY_LIMIT_BYTES // 2
 
 
 class ConnectedReplica(ClientFeature):
@@ -55,17 +55,17 @@ class ConnectedReplica(ClientFeature):
         on_disconnect: Callable[["ConnectedReplica"], None],
     ) -> None:
         self.session = session
-        self._on_lag = on_lag
+        self._on_output_backed_up = on_lag
         self._on_disconnect = on_disconnect
         self.state = ReplicaState.NEW
         self.announced_ip = ""
         #: The replica's node ID, if it is a member or learner of this durable shard.
-        self.member_id = ""
+        self.durable_member_id = ""
         self.port = 0
         self.supports_eof = False
         self.supports_psync2 = False
         #: Whether the replica supports replicated MIGRATING and IMPORTING marks.
-        self.supports_slot_marks = False
+        self.supports_slot_migration_state = False
         #: The major version that the replica reported. Only Valkey and Clustrio report one.
         self.valkey_version = 0
         #: Whether the replica only wants a snapshot, without the stream.
@@ -77,7 +77,7 @@ class ConnectedReplica(ClientFeature):
         self.wants_snapshot_without_keys = False
         self.wants_functions = True
         #: The offset that the replica has acknowledged, or -1 until its first acknowledgment.
-        self.confirmed_offset = -1
+        self.raw_acked_offset = -1
         #: The offset that the replica reports as synced to disk.
         self.fsynced_offset = -1
         self.last_ack_ms = 0
@@ -86,7 +86,7 @@ class ConnectedReplica(ClientFeature):
         self._snapshot_offset = 0
         #: The part of the stream that must wait for the snapshot or for earlier output.
         self._stream_spool: Spool | None = None
-        #: How much has been spooled for the online replica since the last `catch_up()`.
+        #: How much has been spooled for the online replica since the last `send_spooled_chunks()`.
         self._newly_spooled_bytes = 0
         #: The offset at which streaming to the replica started, or None if it hasn't.
         self.stream_start_offset: int | None = None
@@ -99,14 +99,15 @@ class ConnectedReplica(ClientFeature):
     @property
     def acked_offset(self) -> int:
         """The acknowledged offset as Redis reports it: 0 until the first acknowledgment."""
-        return max(0, self.confirmed_offset)
+        return max(0, self.raw_acked_offset)
 
     @property
     def needs_valkey_format(self) -> bool:
         """Whether the replica can't read Redis' format for hashes with field TTLs."""
         # Only Clustrio supports marks, and it reads both formats.
         return (
-            self.valkey_version >= _VALKEY_RDB_FORMAT_MIN_VERSION and not self.supports_slot_marks
+            self.valkey_version >= _VALKEY_RDB_FORMAT_MIN_VERSION
+            and not self.supports_slot_migration_state
         )
 
     @property
@@ -152,74 +153,79 @@ class ConnectedReplica(ClientFeature):
         """The memory used by the buffered stream."""
         return 0 if self._stream_spool is None else self._stream_spool.memory_bytes
 
-    def attach(self, member_id: str) -> None:
+    def set_durable_member_id(self, member_id: str) -> None:
         """Record the node ID of a replica that has attached to this durable shard."""
-        self.member_id = member_id
+        self.durable_member_id = member_id
 
-    def start_snapshot(self, offset: int, spill: SpillFunction) -> None:
+    def on_snapshot_started(self, offset: int, spill: SpillFunction) -> None:
         """Record that the replica's snapshot starts at `offset`, and start buffering the stream."""
         self.state = ReplicaState.WRITING_SNAPSHOT
         self._snapshot_offset = offset
         self._stream_spool = None if self.is_rdb_only else Spool(spill)
-        self.session.held_stream_bytes = 0
+        self.session.held_replication_bytes = 0
 
     def feed(self, chunk: bytes) -> None:
         """Send the next part of the stream."""
         session = self.session
         if (
-            len(chunk) > _OUTPUT_MAX_BYTES
+            len(chunk) > _SPOOL_OUTPUT_ABOVE_BYTES
             and self._stream_spool is None
             and self.is_receiving_stream
         ):
             # In the output buffer, a large value would be copied for each replica.
-            self._on_lag(self)
+            self._on_output_backed_up(self)
         if self._stream_spool is not None:
-            # `catch_up()` can't send less than a whole piece.
-            for start in range(0, len(chunk), _CATCH_UP_STEP_BYTES):
-                self._stream_spool.add(chunk[start : start + _CATCH_UP_STEP_BYTES])
+            # `send_spooled_chunks()` can't send less than a whole piece.
+            for start in range(0, len(chunk), _SPOOLED_SEND_MIN_BYTES):
+                self._stream_spool.add(chunk[start : start + _SPOOLED_SEND_MIN_BYTES])
             if self.state is ReplicaState.ONLINE:
-                session.spooled_stream_bytes += len(chunk)
+                session.spooled_replication_bytes += len(chunk)
                 self._newly_spooled_bytes += len(chunk)
             else:
-                session.held_stream_bytes = self._stream_spool.size_bytes
+                session.held_replication_bytes = self._stream_spool.size_bytes
         elif self.state is ReplicaState.ONLINE:
             session.push(chunk)
-            if session.output_bytes > _OUTPUT_MAX_BYTES:
-                self._on_lag(self)
+            if session.output_bytes > _SPOOL_OUTPUT_ABOVE_BYTES:
+                self._on_output_backed_up(self)
 
     def start_spooling(self, spill: SpillFunction) -> None:
         """Buffer the stream of an online replica.
 
-        Call `catch_up()` for as long as `has_spooled_stream`.
+        Call `send_spooled_chunks()` for as long as `has_spooled_stream`.
         """
-        self._stream_spool = Spool(spill, _CATCH_UP_STEP_BYTES)
+        self._stream_spool = Spool(spill, _SPOOLED_SEND_MIN_BYTES)
 
     def go_online(self, now_ms: int) -> None:
         """Start streaming after the snapshot.
 
-        Call `catch_up()` for as long as `has_spooled_stream`.
+        Call `send_spooled_chunks()` for as long as `has_spooled_stream`.
         """
         self.state = ReplicaState.ONLINE
         self.stream_start_offset = self._snapshot_offset
         self.last_ack_ms = now_ms
-        self.session.spooled_stream_bytes, self.session.held_stream_bytes = (
-            self.session.held_stream_bytes or 0,
+        self.session.spooled_replication_bytes, self.session.held_replication_bytes = (
+            self.session.held_replication_bytes or 0,
             None,
         )
         # A spool this small has never spilled to disk, so it can be sent right away.
-        if self._stream_spool is not None and self._stream_spool.size_bytes <= _CATCH_UP_STEP_BYTES:
-            self.catch_up()
+        if (
+            self._stream_spool is not None
+            and self._stream_spool.size_bytes <= _SPOOLED_SEND_MIN_BYTES
+        ):
+            self.send_spooled_chunks()
 
-    def catch_up(self) -> None:
+    def send_spooled_chunks(self) -> None:
         """Send part of the buffered stream. May raise OSError."""
         spool = self._stream_spool
         assert spool is not None
         # Send more than the writers have added, or a fast replica might never catch up.
-        step_bytes = min(_CATCH_UP_STEP_BYTES + self._newly_spooled_bytes, _OUTPUT_MAX_BYTES)
+        step_bytes = min(
+            _SPOOLED_SEND_MIN_BYTES + self._newly_spooled_bytes, _SPOOL_OUTPUT_ABOVE_BYTES
+        )
         remaining_bytes, self._newly_spooled_bytes = max(0, spool.size_bytes - step_bytes), 0
         while spool.size_bytes > remaining_bytes:
-            self.session.push(spool.take())
-        self.session.spooled_stream_bytes = spool.size_bytes
+            self.session.push(spool.take_block())
+        self.session.spooled_replication_bytes = spool.size_bytes
         self._stream_spool = spool if spool.size_bytes else None
 
     def needs_gate(self, session: Session) -> bool:
@@ -247,7 +253,7 @@ class ReplicationInterface(Protocol):
         """Whether this node is a replica."""
 
     @property
-    def is_member(self) -> bool:
+    def is_durable_member(self) -> bool:
         """Whether this node belongs to a durable shard."""
 
     @property
@@ -270,13 +276,13 @@ class ReplicationInterface(Protocol):
     def request_acks(self) -> None:
         """Request acknowledgments from all replicas."""
 
-    def feed(self, chunk: bytes) -> None:
+    def append_to_stream(self, chunk: bytes) -> None:
         """Add bytes to the stream."""
 
-    def name(self, peer: ConnectedReplica) -> str:
+    def replica_log_name(self, peer: ConnectedReplica) -> str:
         """Return a replica's name for log messages."""
 
-    def follow(self, host: str, port: int) -> None:
+    def replicate_from(self, host: str, port: int) -> None:
         """Start replicating from the given primary."""
 
     def become_primary(self) -> None:
@@ -286,11 +292,13 @@ class ReplicationInterface(Protocol):
 class SnapshotSender(Protocol):
     """The runtime interface for sending data to replicas."""
 
-    def send_snapshots(self) -> None:
+    def request_snapshot(self) -> None:
         """Send a snapshot to the replicas that are waiting for one."""
 
     def send_spooled_stream(self, peer: ConnectedReplica) -> None:
-        """Call `catch_up()` whenever the replica can accept data, until it is no longer behind."""
+        """Call `send_spooled_chunks()` whenever the replica can accept data, until it is no longer
+        behind.
+        """
 
     def set_socket_options(self, peer: ConnectedReplica) -> None:
         """Set the socket options for a new replica."""

@@ -18,14 +18,14 @@ NO_REPLID: Final = b"0" * 40
 class ReplicationIds:
     """The replication IDs of one node."""
 
-    identity: bytes
+    replid: bytes
     second_replid: bytes = NO_REPLID
     #: The first offset at which the two histories differ, or -1 if there is no second history.
     second_offset: int = -1
 
     def shares_history(self, replid: bytes, offset: int) -> bool:
-        """Return whether the history `identity` matches this one up to `offset`."""
-        if replid.lower() == self.identity:
+        """Return whether the history `replid` matches this one up to `offset`."""
+        if replid.lower() == self.replid:
             return True
         return (
             replid.lower() == self.second_replid
@@ -37,7 +37,7 @@ class ReplicationIds:
 def can_partial_resync(
     ids: ReplicationIds, backlog: Backlog | None, replid: bytes, offset: int
 ) -> bool:
-    """Return whether a partial resync from `offset` in the history `identity` is possible."""
+    """Return whether a partial resync from `offset` in the history `replid` is possible."""
     return (
         backlog is not None
         and ids.shares_history(replid, offset)

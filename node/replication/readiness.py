@@ -26,7 +26,7 @@ class ReadinessInputs(NamedTuple):
     has_disk_error: bool = False
     is_idle_spare: bool = False
     #: See `Plan.is_missing_replica`.
-    is_replica_missing: bool = False
+    is_shard_missing_replica: bool = False
     #: See `Plan.is_degraded`.
     is_degraded: bool = False
     #: Whether the node's shard owns any slots.
@@ -37,7 +37,7 @@ class ReadinessInputs(NamedTuple):
     #: The reason why the node isn't a ready member of its durable shard.
     durable_not_ready_reason: str | None = None
     #: Evidence that one name leads clients to two separate clusters.
-    split: str | None = None
+    split_cluster_evidence: str | None = None
     awaits_restore: bool = False
 
 
@@ -53,11 +53,11 @@ def not_ready_reason(node: ReadinessInputs) -> str | None:
         return LOADING_REASON
     if node.has_disk_error:
         return CANNOT_SAVE_REASON
-    if node.split is not None:
-        return node.split
+    if node.split_cluster_evidence is not None:
+        return node.split_cluster_evidence
     if node.awaits_restore:
         return AWAITS_RESTORE_WARNING
-    if node.is_replica_missing and (node.is_idle_spare or node.link_state is not None):
+    if node.is_shard_missing_replica and (node.is_idle_spare or node.link_state is not None):
         # Some node has to report this. Primaries don't, because clients could then be left with no
         # ready node.
         return "another shard has only one copy of its data until the planner has finished"

@@ -28,7 +28,7 @@ class RedirectCapability(ClientFeature):
 class ReadonlyMode(ClientFeature):
     """READONLY: this client may read from a replica."""
 
-    flags = "r"
+    client_list_flags = "r"
 
 
 class ReplicationChecks:
@@ -40,9 +40,9 @@ class ReplicationChecks:
         self._replication = replication
         gate.set_replication_rules(self)
         for name in ("replica-read-only", "replica-serve-stale-data", "min-replicas-to-write"):
-            context.config.on_change(name, self.update_checks)
+            context.config.on_change(name, self.update_gate_checks)
 
-    def update_checks(self) -> None:
+    def update_gate_checks(self) -> None:
         """Install or remove the checks after a role or configuration change."""
         gate, is_replica = self._gate, self._replication.is_replica
         needs_write_check = is_replica or self._context.config.min_replicas_to_write > 0
@@ -63,7 +63,7 @@ class ReplicationChecks:
         if replication.is_replica:
             # Durable replicas are always read-only: any of them can be elected, so equal log
             # positions must imply equal data.
-            is_read_only = config.replica_read_only or replication.is_member
+            is_read_only = config.replica_read_only or replication.is_durable_member
             is_rejected = is_read_only and session.kind is not ClientKind.MASTER
             return READ_ONLY_REPLICA if is_rejected else None
         has_too_few_replicas = (
@@ -86,7 +86,7 @@ class ReplicationChecks:
         is_for_primary = Flag.WRITE in flags or (
             Flag.READONLY in flags and ReadonlyMode not in session.features
         )
-        if primary is not None and is_for_primary and not self._context.keyspace.clustered:
+        if primary is not None and is_for_primary and not self._context.keyspace.is_cluster_mode:
             raise CommandError(f"REDIRECT {primary.host}:{primary.port}".encode())
 
     def _check_stale(self, session: Session, command: Command, args: list[bytes]) -> None:

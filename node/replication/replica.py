@@ -17,7 +17,7 @@ from ..data.propagation import encode_command
 from ..persistence.aof_positions import is_valid_offset
 from ..persistence.stored_history import HistoryRecord
 from ..version import VALKEY_VERSION
-from .lineage import HistoryOffer, parse_history_offer
+from .lineage import PrimaryHistoryReply, parse_primary_history_reply
 
 
 @frozen
@@ -43,7 +43,7 @@ class LinkState(Enum):
     CONNECTED = "connected"
 
 
-class SyncState(Enum):
+class ReplicaDataState(Enum):
     """How a replica's data relates to the stream of its primary."""
 
     #: The data has no position in any stream.
@@ -61,7 +61,7 @@ class LinkError(Exception):
 
 
 @frozen
-class ReplicaInfo:
+class ReplicaHandshakeParams:
     """The information that a replica uses in the handshake."""
 
     user: str | None
@@ -81,9 +81,9 @@ class ReplicaInfo:
 class PartialResync:
     """The primary accepted a partial resync, possibly with a new replication ID."""
 
-    identity: bytes | None
+    replid: bytes | None
     #: The primary's history, unless it is a Redis server or an older version.
-    source: HistoryRecord | None = None
+    primary_history: HistoryRecord | None = None
     #: The offset from which the stream continues, if that isn't the replica's own.
     skipped_to_offset: int | None = None
 
@@ -92,25 +92,25 @@ class PartialResync:
 class FullResync:
     """The primary will send a full sync as of this replication ID and offset."""
 
-    identity: bytes
+    replid: bytes
     offset: int
-    source: HistoryRecord | None = None
+    primary_history: HistoryRecord | None = None
 
 
-class ShardMember(Protocol):
+class DurableReplicationHooks(Protocol):
     """A durable shard member, which uses the replication stream as its Raft log."""
 
     @property
     def is_deposed(self) -> bool:
         """Whether clients still treat this node as a primary even though it no longer is one."""
 
-    def expected_primary(self) -> str | None:
+    def expected_primary_id(self) -> str | None:
         """Return the node ID of the shard's primary, or None if it has none."""
 
     def attach_options(self) -> tuple[bytes, ...]:
         """Return the REPLCONF options to send before PSYNC. Raise LinkError without a primary."""
 
-    def on_attached(self, answer: bytes) -> tuple[bytes, int] | None:
+    def handle_attach_reply(self, answer: bytes) -> tuple[bytes, int] | None:
         """Return the replication ID and offset for PSYNC, or None to request a full sync.
 
         May raise LinkError.
@@ -161,7 +161,7 @@ _NOT_READY_ERROR_PREFIXES: Final = (b"-NOMASTERLINK", b"-LOADING")
 MYID_UNAVAILABLE_ERRORS: Final = (b"NOPERM", b"ERR unknown command")
 
 
-def is_expected_primary(node_id: str, replica_info: ReplicaInfo) -> bool:
+def is_expected_primary(node_id: str, replica_info: ReplicaHandshakeParams) -> bool:
     """Return whether the node that responded is the expected primary."""
     return node_id == replica_info.primary_id
 
@@ -171,18 +171,18 @@ class Handshake:
 
     def __init__(
         self,
-        replica_info: ReplicaInfo,
+        replica_info: ReplicaHandshakeParams,
         resume_point: tuple[bytes, int] | None,
         *,
         is_failover: bool = False,
-        member: ShardMember | None = None,
+        member: DurableReplicationHooks | None = None,
     ) -> None:
         self._replica_info = replica_info
         self._resume_point = resume_point
         self._is_failover = is_failover
-        self._member = member
+        self._durable_hooks = member
         self._pending_steps: list[HandshakeStep] = []
-        self._offer: HistoryOffer | None = None
+        self._primary_history_reply: PrimaryHistoryReply | None = None
         self._skipped_to_offset: int | None = None
         #: Harmless error replies, for the log.
         self.ignored_errors: list[str] = []
@@ -190,13 +190,13 @@ class Handshake:
         #: way.
         self.is_primary_id_unverified = False
 
-    def begin(self) -> bytes:
+    def start_offset(self) -> bytes:
         """Return the first command to send."""
         self._pending_steps = [HandshakeStep.PING]
         return encode_command((b"PING",))
 
     @property
-    def step(self) -> HandshakeStep:
+    def current_step(self) -> HandshakeStep:
         """The step that the next reply belongs to."""
         return self._pending_steps[0]
 
@@ -206,22 +206,22 @@ class Handshake:
             return b""  # An empty line is a keepalive.
         step = self._pending_steps.pop(0)
         if step is HandshakeStep.PSYNC:
-            return self._on_psync(line)
+            return self._on_psync_reply(line)
         if step is HandshakeStep.PING:
             # A durable primary that can't save still serves reads, for which it needs this replica
             # in its quorum.
-            is_needed = self._member is not None and line.startswith(b"-MISCONF")
+            is_needed = self._durable_hooks is not None and line.startswith(b"-MISCONF")
             if not (is_needed or line.startswith((b"+", b"-NOAUTH", b"-NOPERM", b"-ERR oper"))):
                 raise LinkError(f"Error reply to PING from master: '{_decode_line(line)}'")
             return self._build_setup_commands()
         if step is HandshakeStep.PRIMARY_ID:
             self._on_primary_id(line)
         elif step is HandshakeStep.HISTORY:
-            self._on_history(line)
-        elif step is HandshakeStep.ATTACH and self._member is not None:
+            self._on_history_reply(line)
+        elif step is HandshakeStep.ATTACH and self._durable_hooks is not None:
             if line[:1] != b"+":
                 raise LinkError(f"The primary does not accept this member: {_decode_line(line)}")
-            self._resume_point = self._member.on_attached(line)
+            self._resume_point = self._durable_hooks.handle_attach_reply(line)
         elif line[:1] == b"-":
             if step is HandshakeStep.AUTH:
                 raise LinkError(f"Unable to AUTH to MASTER: {_decode_line(line)}")
@@ -230,24 +230,35 @@ class Handshake:
             )
         return b"" if self._pending_steps else self._build_psync()
 
-    def _on_history(self, line: bytes) -> None:
+    def _on_history_reply(self, line: bytes) -> None:
         if line.startswith(_NOT_READY_ERROR_PREFIXES):
             raise _primary_not_ready_error(line)
         if line[:1] == b"-":
             return
-        offer = self._offer = parse_history_offer(line[1:])
+        offer = self._primary_history_reply = parse_primary_history_reply(line[1:])
         if offer is None:
             raise LinkError(f"Unexpected reply to REPLCONF history: {_decode_line(line[:80])}")
         history = self._replica_info.history
-        if history is not None and offer.branch_start_offset and offer.branches_from(history):
+        if (
+            history is not None
+            and offer.branch_start_offset
+            and offer.branch_starts_at_history(history)
+        ):
             self._resume_point = offer.replication_id, offer.branch_start_offset
             self._skipped_to_offset = offer.branch_start_offset - 1
 
     def _checked_primary_history(self, replid: bytes | None) -> HistoryRecord | None:
         """Return the primary's history, after checking that it matches the reply to PSYNC."""
-        if self._offer is not None and self._offer.replication_id != replid:
+        if (
+            self._primary_history_reply is not None
+            and self._primary_history_reply.replication_id != replid
+        ):
             raise LinkError("The primary has changed its replication ID during the handshake")
-        return None if self._offer is None else self._offer.record
+        return (
+            None
+            if self._primary_history_reply is None
+            else self._primary_history_reply.history_record
+        )
 
     def _on_primary_id(self, line: bytes) -> None:
         if line == b"$40":
@@ -284,8 +295,10 @@ class Handshake:
                     (b"REPLCONF", b"set-cluster-node-id", info.node_id.encode()),
                 )
             )
-        if self._member is not None:
-            commands.append((HandshakeStep.ATTACH, (b"REPLCONF", *self._member.attach_options())))
+        if self._durable_hooks is not None:
+            commands.append(
+                (HandshakeStep.ATTACH, (b"REPLCONF", *self._durable_hooks.attach_options()))
+            )
         elif info.primary_id is not None:
             commands.append((HandshakeStep.PRIMARY_ID, (b"CLUSTER", b"MYID")))
         if info.node_id is not None:
@@ -302,7 +315,7 @@ class Handshake:
             args.append(b"FAILOVER")
         return encode_command(args)
 
-    def _on_psync(self, line: bytes) -> PartialResync | FullResync:
+    def _on_psync_reply(self, line: bytes) -> PartialResync | FullResync:
         fields = line.split(b" ")
         if fields[0] == b"+FULLRESYNC" and len(fields) == 3 and len(fields[1]) == 40:
             if not is_valid_offset(fields[2]):
@@ -336,7 +349,7 @@ class SnapshotFraming:
     """The framing of a snapshot transfer: either a length or an end marker."""
 
     total_bytes: int | None
-    mark: bytes
+    eof_mark: bytes
 
 
 def parse_snapshot_header(line: bytes) -> SnapshotFraming | None:
@@ -357,7 +370,7 @@ def parse_snapshot_header(line: bytes) -> SnapshotFraming | None:
 class PrimaryLink(Protocol):
     """The runtime's link to a primary."""
 
-    def update_connection(self) -> None:
+    def reconnect_to_current_primary(self) -> None:
         """Connect or reconnect to the current primary, or disconnect if there is none."""
 
     def send_request(self, request: bytes) -> None:

@@ -42,7 +42,7 @@ class ShutdownOptions:
     #: Exit even if the data can't be saved or the cluster needs this node.
     is_forced: bool = False
     #: Don't wait for replicas.
-    skips_waiting: bool = False
+    skips_waiting_for_replicas: bool = False
     #: Fail if the cluster needs this node.
     fails_if_serving_slots: bool = False
     #: Let a replica take over first.
@@ -89,20 +89,20 @@ class Shutdown:
         self._persistence = persistence
         self._replication = replication
         self._deadline_ms: int | None = None
-        self._target_offset = 0
+        self._required_replica_offset = 0
         self._options = ShutdownOptions()
-        self._is_paused = False
-        #: False if a MIGRATE was running at `_target_offset`. It deletes its keys in spite of the
-        #: pause.
-        self._is_offset_final = True
+        self._are_writes_paused = False
+        #: False if a MIGRATE was running at `_required_replica_offset`. It deletes its keys in
+        #: spite of the pause.
+        self._is_required_offset_final = True
         self._redirects_until_ms = self._stop_permission_deadline_ms = 0
         #: The cluster, or None if cluster mode is disabled.
-        self.cluster: ClusterShutdownHooks | None = None
+        self.cluster_hooks: ClusterShutdownHooks | None = None
         self._blocked_sessions: list[Session] = []
 
-    def join(self, cluster: ClusterShutdownHooks) -> None:
+    def set_cluster_hooks(self, cluster: ClusterShutdownHooks) -> None:
         """Coordinate shutdowns with the cluster that this node belongs to."""
-        self.cluster = cluster
+        self.cluster_hooks = cluster
 
     @property
     def is_in_progress(self) -> bool:
@@ -111,31 +111,31 @@ class Shutdown:
 
     def remaining_ms(self) -> int:
         """Return the time left until the shutdown stops waiting."""
-        return max(0, (self._deadline_ms or 0) - self._context.clock.steady_ms)
+        return max(0, (self._deadline_ms or 0) - self._context.clock.unfrozen_now_ms)
 
-    def begin(self, options: ShutdownOptions) -> bool:
+    def start_offset(self, options: ShutdownOptions) -> bool:
         """Start a shutdown. Return True if it is complete, or False if it waits for other nodes.
 
         Raise CommandError if the data couldn't be saved or the cluster needs this node.
         """
-        if self.is_in_progress and not options.skips_waiting:
+        if self.is_in_progress and not options.skips_waiting_for_replicas:
             return False
-        self._options, cluster = options, self.cluster
+        self._options, cluster = options, self.cluster_hooks
         timeout_ms = self._context.config.shutdown_timeout * 1000
-        self._target_offset = self._replication.offset
+        self._required_replica_offset = self._replication.offset
         needs_replicas = options.with_failover or self._holds.are_keys_locked
         waits = self._lagging_replicas() or (needs_replicas and self._replication.replicas)
         needs_stop_permission = cluster is not None and not cluster.may_stop()
         if (
-            options.skips_waiting
+            options.skips_waiting_for_replicas
             or not timeout_ms
             or not (waits or needs_stop_permission)
             or self._loading.is_active
         ):
             return self._finish()
-        self._deadline_ms = self._context.clock.steady_ms + timeout_ms
+        self._deadline_ms = self._context.clock.unfrozen_now_ms + timeout_ms
         self._stop_permission_deadline_ms = (
-            self._context.clock.steady_ms + _STOP_PERMISSION_TIMEOUT_MS
+            self._context.clock.unfrozen_now_ms + _STOP_PERMISSION_TIMEOUT_MS
         )
         if cluster is not None:
             cluster.set_stopping(is_stopping=True)
@@ -152,11 +152,11 @@ class Shutdown:
         wait = Wait("shutdown", None, bytes, lambda: self._blocked_sessions.remove(session))
         return self._clients.park(session, wait)
 
-    def check(self) -> None:
+    def advance(self) -> None:
         """Advance the shutdown. Called on every tick and after each acknowledgment."""
         if self._deadline_ms is None:
             return
-        is_time_left = self._context.clock.steady_ms < self._deadline_ms
+        is_time_left = self._context.clock.unfrozen_now_ms < self._deadline_ms
         if is_time_left and self._must_wait():
             return
         try:
@@ -165,26 +165,30 @@ class Shutdown:
             self._cancel()
 
     def _must_wait(self) -> bool:
-        cluster, now_ms = self.cluster, self._context.clock.steady_ms
-        if self._is_paused and not self._is_offset_final and not self._replication.is_replica:
+        cluster, now_ms = self.cluster_hooks, self._context.clock.unfrozen_now_ms
+        if (
+            self._are_writes_paused
+            and not self._is_required_offset_final
+            and not self._replication.is_replica
+        ):
             if self._holds.are_keys_locked:
                 return True
             self._pause_writes()
         if cluster is None:
             return bool(self._lagging_replicas())
-        if self._is_paused and self._replication.is_replica:
+        if self._are_writes_paused and self._replication.is_replica:
             self._resume_writes()
         if self._options.with_failover and cluster.owns_slots():
-            if not self._is_paused and not self._replication.is_replica:
+            if not self._are_writes_paused and not self._replication.is_replica:
                 # This node was promoted after the shutdown started.
                 self._pause_writes()
             if cluster.hand_over(
-                eligible_successors(self._replication.replicas, self._target_offset)
+                eligible_successors(self._replication.replicas, self._required_replica_offset)
             ):
                 self._redirects_until_ms = now_ms + _REDIRECT_GRACE_PERIOD_MS
                 self._stop_permission_deadline_ms = now_ms + _STOP_PERMISSION_TIMEOUT_MS
                 return True
-        if self._is_paused:
+        if self._are_writes_paused:
             return bool(self._lagging_replicas())
         needs_stop_permission = (
             now_ms < self._stop_permission_deadline_ms and not cluster.may_stop()
@@ -197,13 +201,13 @@ class Shutdown:
             # Advance the offset, so that only acknowledgments sent from now on count; see
             # `eligible_successors()`.
             self._replication.request_acks()
-        self._target_offset, self._is_paused = self._replication.offset, True
-        self._is_offset_final = not self._holds.are_keys_locked
+        self._required_replica_offset, self._are_writes_paused = self._replication.offset, True
+        self._is_required_offset_final = not self._holds.are_keys_locked
         self._replication.request_acks()
         self._holds.pause(_PAUSE_REASON, PauseMode.WRITE, FOREVER_MS)
 
     def _resume_writes(self) -> None:
-        self._is_paused = False
+        self._are_writes_paused = False
         self._holds.resume(_PAUSE_REASON)
 
     def abort(self) -> bool:
@@ -217,8 +221,8 @@ class Shutdown:
     def _cancel(self) -> None:
         self._deadline_ms = None
         self._resume_writes()
-        if self.cluster is not None:
-            self.cluster.set_stopping(is_stopping=False)
+        if self.cluster_hooks is not None:
+            self.cluster_hooks.set_stopping(is_stopping=False)
         for session in list(self._blocked_sessions):
             self._clients.unpark(session, SHUTDOWN_FAILED)
 
@@ -226,12 +230,12 @@ class Shutdown:
         return [
             replica
             for replica in self._replication.replicas
-            if replica.acked_offset < self._target_offset
+            if replica.acked_offset < self._required_replica_offset
         ]
 
     def _finish(self) -> bool:
         options = self._options
-        owns_slots = self.cluster is not None and self.cluster.owns_slots()
+        owns_slots = self.cluster_hooks is not None and self.cluster_hooks.owns_slots()
         if owns_slots and options.fails_if_serving_slots and not options.is_forced:
             self._context.log.warning("It is not safe to shut down: this node serves slots.")
             raise SHUTDOWN_FAILED
@@ -253,12 +257,14 @@ class Shutdown:
         replication, log = self._replication, self._context.log
         for replica in lagging:
             lag_s = (
-                replica.idle_ms(self._context.clock.steady_ms) // 1000 if replica.is_online else 0
+                replica.idle_ms(self._context.clock.unfrozen_now_ms) // 1000
+                if replica.is_online
+                else 0
             )
             log.notice(
-                f"Lagging replica {replication.name(replica)} reported offset "
-                f"{self._target_offset - replica.acked_offset} behind master, lag={lag_s}, "
-                f"state={replica.info_state}."
+                f"Lagging replica {replication.replica_log_name(replica)} reported offset "
+                f"{self._required_replica_offset - replica.acked_offset} behind master, "
+                f"lag={lag_s}, state={replica.info_state}."
             )
         if count := len(replication.replicas):
             in_sync = count - len(lagging)

@@ -24,17 +24,17 @@ class ReplicationStats:
         """Reset the transfer progress when the primary starts sending a snapshot."""
         self.sync_total_bytes, self.sync_read_bytes = total_bytes, 0
 
-    def record_received(self, count_bytes: int, now_ms: int) -> None:
+    def record_full_sync_received(self, count_bytes: int, now_ms: int) -> None:
         """Count bytes of a full sync from the primary."""
         self.sync_read_bytes += count_bytes
         self.received_bytes += count_bytes
         self.sync_last_io_ms = now_ms
 
-    def record_sent(self, count_bytes: int) -> None:
+    def record_full_sync_sent(self, count_bytes: int) -> None:
         """Count bytes of a full sync sent to replicas."""
         self._accumulated_sent_bytes += count_bytes
 
-    def settle(self, replica: ConnectedReplica) -> None:
+    def accumulate_replica_traffic(self, replica: ConnectedReplica) -> None:
         """Add a replica's traffic to the total, before its offset is reset or it disconnects."""
         self._accumulated_sent_bytes += self._stream_bytes_sent_to(replica)
         replica.stream_start_offset = None

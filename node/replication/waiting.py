@@ -32,10 +32,10 @@ class _AckWait:
     offset: int
     #: The position of the AOF that must be on disk; None for WAIT.
     aof_position: int | None
-    required_local: int
+    required_local_fsyncs: int
     required_replicas: int
     #: Builds the reply, given whether enough replicas have acknowledged. None for WAIT and WAITAOF.
-    finish: Callable[[bool], bytes] | None = None
+    build_reply: Callable[[bool], bytes] | None = None
 
 
 class AckWaits:
@@ -53,11 +53,11 @@ class AckWaits:
         self._persistence = persistence
         self._replication = replication
         self._pending_waits: list[_AckWait] = []
-        persistence.fsync_listeners.append(self.check)
+        persistence.fsync_listeners.append(self.resolve_satisfied_waits)
 
     def wait(self, session: Session, required_replicas: int, timeout_ms: int) -> bytes:
         """Implement WAIT: reply, now or later, with how many replicas have the client's writes."""
-        ack_wait = _AckWait(session, session.written_offset, None, 0, required_replicas)
+        ack_wait = _AckWait(session, session.last_write_offset, None, 0, required_replicas)
         return self._begin(ack_wait, timeout_ms)
 
     def wait_aof(
@@ -66,16 +66,16 @@ class AckWaits:
         """Implement WAITAOF: wait until the client's writes are on disk, locally and on
         replicas.
         """
-        position = self._persistence.files.aof_position()
+        position = self._persistence.files.aof_total_appended_bytes()
         ack_wait = _AckWait(
-            session, session.written_offset, position, required_local, required_replicas
+            session, session.last_write_offset, position, required_local, required_replicas
         )
         return self._begin(ack_wait, timeout_ms)
 
     @property
     def healthy_replica_count(self) -> int:
         """The number of streaming replicas that have responded recently."""
-        now_ms = self._context.clock.steady_ms
+        now_ms = self._context.clock.unfrozen_now_ms
         replicas = self._replication.replicas
         return sum(
             replica.is_receiving_stream and replica.idle_ms(now_ms) <= HEALTHY_REPLICA_IDLE_MAX_MS
@@ -89,7 +89,7 @@ class AckWaits:
         build_reply: Callable[[bool], bytes],
         count_min: int = 0,
     ) -> bytes:
-        """Reply with the result of `finish` once the healthy replicas have all writes so far.
+        """Reply with the result of `build_reply` once the healthy replicas have all writes so far.
 
         Wait for at least `count_min` replicas, even if fewer are connected at the moment.
         """
@@ -104,7 +104,7 @@ class AckWaits:
         self._pending_waits.append(ack_wait)
         deadline_ms = self._context.clock.now_ms + timeout_ms if timeout_ms else None
         wait = Wait(
-            "wait", deadline_ms, lambda: self._reply(ack_wait), lambda: self._release(ack_wait)
+            "wait", deadline_ms, lambda: self._reply(ack_wait), lambda: self._remove_wait(ack_wait)
         )
         reply = self._clients.park(session, wait)
         self._replication.request_acks()
@@ -123,23 +123,23 @@ class AckWaits:
 
     def _is_satisfied(self, ack_wait: _AckWait) -> bool:
         local, replicas = self._ack_counts(ack_wait)
-        return local >= ack_wait.required_local and replicas >= ack_wait.required_replicas
+        return local >= ack_wait.required_local_fsyncs and replicas >= ack_wait.required_replicas
 
     def _reply(self, ack_wait: _AckWait) -> bytes:
         # Unregister first, because building the reply can have side effects that end all waits.
-        self._release(ack_wait)
-        if ack_wait.finish is not None:
-            return ack_wait.finish(self._is_satisfied(ack_wait))
+        self._remove_wait(ack_wait)
+        if ack_wait.build_reply is not None:
+            return ack_wait.build_reply(self._is_satisfied(ack_wait))
         local, replicas = self._ack_counts(ack_wait)
         if ack_wait.aof_position is None:
             return integer(replicas)
         return array([integer(local), integer(replicas)])
 
-    def _release(self, ack_wait: _AckWait) -> None:
+    def _remove_wait(self, ack_wait: _AckWait) -> None:
         if ack_wait in self._pending_waits:
             self._pending_waits.remove(ack_wait)
 
-    def check(self) -> None:
+    def resolve_satisfied_waits(self) -> None:
         """Check all waits after an acknowledgment or an AOF sync."""
         is_aof_off = self._persistence.aof_state is AofState.OFF
         for ack_wait in list(self._pending_waits):
@@ -147,10 +147,10 @@ class AckWaits:
                 continue
             if self._is_satisfied(ack_wait):
                 self._clients.unpark(ack_wait.session, self._reply(ack_wait))
-            elif ack_wait.required_local and is_aof_off:
+            elif ack_wait.required_local_fsyncs and is_aof_off:
                 self._clients.unpark(ack_wait.session, NO_LOCAL_AOF_ERROR)
 
-    def give_up(self) -> None:
+    def fail_all_on_demotion(self) -> None:
         """Unblock all waiting clients with an error, because this node is no longer a primary."""
         for ack_wait in list(self._pending_waits):
             self._clients.unpark(ack_wait.session, FORCED_UNBLOCK)

@@ -31,20 +31,20 @@ pack_bulks: Final[Callable[[tuple[bytes, ...]], bytes]] = cast("Any", pack_comma
 #: three copies of them.
 LARGE_STRING_BYTES: Final = 1 << 20
 
-_ONLY_BYTES: Final = {bytes}
-_SEQUENCES: Final = (list, tuple)
+_BYTES_TYPE_SET: Final = {bytes}
+_SEQUENCE_TYPES: Final = (list, tuple)
 _CR, _LF = CRLF
 #: RESP integers are signed 64-bit values.
 _INT64_LIMIT: Final = 1 << 63
-_PRECOMPUTED_COUNT = 1024
-_ENCODED_INTEGERS: Final = [b":%d\r\n" % number for number in range(_PRECOMPUTED_COUNT)]
+_PRECOMPUTED_TABLE_SIZE = 1024
+_ENCODED_INTEGERS: Final = [b":%d\r\n" % number for number in range(_PRECOMPUTED_TABLE_SIZE)]
 #: Indexed by the length of a bulk string; building this prefix is the slowest part of a GET reply.
-_BULK_PREFIXES: Final = [b"$%d\r\n" % length for length in range(_PRECOMPUTED_COUNT)]
+_BULK_PREFIXES: Final = [b"$%d\r\n" % length for length in range(_PRECOMPUTED_TABLE_SIZE)]
 
 
 def integer(number: int) -> bytes:
     """Encode an integer."""
-    if 0 <= number < _PRECOMPUTED_COUNT:
+    if 0 <= number < _PRECOMPUTED_TABLE_SIZE:
         return _ENCODED_INTEGERS[number]
     return b":%d\r\n" % number
 
@@ -52,7 +52,7 @@ def integer(number: int) -> bytes:
 def bulk(data: bytes | bytearray) -> bytes:
     """Encode a bulk string."""
     length = len(data)
-    if length < _PRECOMPUTED_COUNT:
+    if length < _PRECOMPUTED_TABLE_SIZE:
         return _BULK_PREFIXES[length] + data + CRLF
     return b"".join((b"$%d\r\n" % length, data, CRLF))
 
@@ -117,7 +117,7 @@ def bulk_array(items: Sequence[bytes]) -> bytes:
     return pack_bulks(tuple(items)) if items else EMPTY_ARRAY
 
 
-def flat_bulks(items: Iterable[bytes]) -> bytes:
+def bulks_without_array_header(items: Iterable[bytes]) -> bytes:
     """Encode consecutive bulk strings without an array header."""
     return b"".join(map(bulk, items))
 
@@ -144,7 +144,7 @@ class Resp2:
     protocol = 2
     null = b"$-1\r\n"
     null_array = b"*-1\r\n"
-    booleans = (ZERO, ONE)
+    encoded_false_and_true = (ZERO, ONE)
 
     def map_header(self, count: int) -> bytes:
         """Encode the header of a map with `count` pairs."""
@@ -164,11 +164,11 @@ class Resp2:
             reply = bulk(value)
         elif type(value) is str:
             reply = bulk(value.encode())
-        elif type(value) is list and {*map(type, value)} == _ONLY_BYTES:
+        elif type(value) is list and {*map(type, value)} == _BYTES_TYPE_SET:
             if sum(map(len, value)) > max_bytes:
                 raise ReplyTooLargeError
             reply = bulk_array(value)
-        elif isinstance(value, _SEQUENCES):
+        elif isinstance(value, _SEQUENCE_TYPES):
             header = self.set_header if isinstance(value, SetReply) else array_header
             reply = self._encode_aggregate(header(len(value)), value, max_bytes)
         elif isinstance(value, dict):
@@ -225,7 +225,7 @@ class Resp2:
 
     def boolean(self, value: bool) -> bytes:
         """Encode a boolean. RESP2 uses the integers 1 and 0."""
-        return self.booleans[value]
+        return self.encoded_false_and_true[value]
 
     def big_number(self, digits: bytes) -> bytes:
         """Encode an arbitrarily large number as a bulk string."""
@@ -246,7 +246,7 @@ class Resp3(Resp2):
     protocol = 3
     null = b"_\r\n"
     null_array = b"_\r\n"
-    booleans = (b"#f\r\n", b"#t\r\n")
+    encoded_false_and_true = (b"#f\r\n", b"#t\r\n")
 
     def map_header(self, count: int) -> bytes:
         """Encode the header of a map with `count` pairs."""
@@ -278,7 +278,7 @@ class Resp3(Resp2):
 
     def bulk_map(self, flat: Sequence[bytes]) -> bytes:
         """Encode a map from a flat sequence of alternating keys and values."""
-        return b"%%%d\r\n%b" % (len(flat) // 2, flat_bulks(flat))
+        return b"%%%d\r\n%b" % (len(flat) // 2, bulks_without_array_header(flat))
 
 
 RESP2: Final = Resp2()

@@ -34,10 +34,10 @@ _FIND_ARGS: Final = re.compile(
     """,
     re.VERBOSE | re.DOTALL,
 ).finditer
-_ESCAPED: Final = re.compile(rb"\\(x[0-9a-fA-F]{2}|.)", re.DOTALL)
+_ESCAPE_SEQUENCE_PATTERN: Final = re.compile(rb"\\(x[0-9a-fA-F]{2}|.)", re.DOTALL)
 _STAR: Final = ord("*")
 #: Maps the headers of short bulk strings to their lengths, which is faster than parsing them.
-_SHORT_HEADERS: Final = {b"$%d\r\n" % length: length for length in range(1024)}
+_LENGTH_BY_SHORT_BULK_HEADER: Final = {b"$%d\r\n" % length: length for length in range(1024)}
 _SHORT_HEADER_MAX_BYTES: Final = 7
 #: Arguments of this size are copied from the buffer through a view.
 _MEMORYVIEW_MIN_BYTES: Final = 4096
@@ -63,7 +63,7 @@ def split_inline(line: bytes) -> list[bytes] | None:
         if stray is not None:
             return None
         if double_quoted is not None:
-            bare += _ESCAPED.sub(_unescape, double_quoted)
+            bare += _ESCAPE_SEQUENCE_PATTERN.sub(_unescape, double_quoted)
         elif single_quoted is not None:
             bare += single_quoted.replace(b"\\'", b"'")
         args.append(bare)
@@ -124,10 +124,10 @@ class ExactParser:
 
     def feed(self, data: bytes) -> None:
         """Add input from the socket."""
-        self.free_parsed()
+        self.discard_parsed_input()
         self._buffer += data
 
-    def free_parsed(self) -> None:
+    def discard_parsed_input(self) -> None:
         """Discard input that has already been parsed, which `buffered_bytes` doesn't count."""
         if self._position:
             del self._buffer[: self._position]
@@ -144,7 +144,7 @@ class ExactParser:
                 return False
             if not self._remaining_args:
                 return []
-        return self._arguments(bulk_max_bytes)
+        return self._parse_arguments(bulk_max_bytes)
 
     def _read_header_line(self, header_kind: bytes) -> bytes | None:
         """Consume a header line and return it without the CRLF, or None if it's incomplete."""
@@ -193,7 +193,7 @@ class ExactParser:
         self._args = []
         return True
 
-    def _arguments(self, bulk_max_bytes: int) -> list[bytes] | Literal[False]:
+    def _parse_arguments(self, bulk_max_bytes: int) -> list[bytes] | Literal[False]:
         while self._remaining_args:
             if self._bulk_length < 0 and not self._parse_bulk_header(bulk_max_bytes):
                 return False
@@ -217,7 +217,7 @@ class ExactParser:
         start = self._position
         end = self._buffer.find(b"\n", start, start + _SHORT_HEADER_MAX_BYTES) + 1
         if end:
-            short = _SHORT_HEADERS.get(bytes(self._buffer[start:end]))
+            short = _LENGTH_BY_SHORT_BULK_HEADER.get(bytes(self._buffer[start:end]))
             if short is not None and short <= bulk_max_bytes:
                 self._position = end
                 self._bulk_length = short

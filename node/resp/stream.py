@@ -31,12 +31,12 @@ from .exact_parser import ExactParser
 
 FIND_LARGE_ARRAY_HEADER: Final = re.compile(rb"\*\d{5}").search
 #: The headers of regular requests, by number of arguments.
-_REGULAR_ARRAY_HEADERS: Final = frozenset(
+_SHORT_ARRAY_HEADER_PREFIXES: Final = frozenset(
     [b"*%d\r\n" % count for count in range(1, 10)]
 ) | frozenset([b"*%d\r" % count for count in range(10, 100)])
 _HEADER_PREFIX_BYTES: Final = 4
 #: The header of requests with 100 to 9999 arguments; larger ones are `FIND_LARGE_ARRAY_HEADER`.
-_MATCH_LONG_ARRAY_HEADER: Final = re.compile(rb"\*[1-9]\d\d\d?\r\n").match
+_MATCH_100_TO_9999_ARGS_HEADER: Final = re.compile(rb"\*[1-9]\d\d\d?\r\n").match
 _LF: Final = ord("\n")
 _STAR: Final = ord("*")
 
@@ -48,15 +48,15 @@ FAST_PARSER_ERRORS: Final = (hiredis.HiredisError, TypeError, ValueError, System
 #: canonical. For longer pipelines, the fast parser is more lenient and accepts a simple string in
 #: place of a bulk string. It always accepts a leading plus sign or zero in a length. Both are
 #: harmless.
-_REENCODED_REQUESTS_MAX: Final = 5
-_REENCODED_MAX_BYTES: Final = 4096
+_VERIFY_BY_REENCODE_MAX_REQUESTS: Final = 5
+_VERIFY_BY_REENCODE_MAX_BYTES: Final = 4096
 
 #: Sentinel that the fast parser returns if it needs more input.
 NOT_ENOUGH_DATA: Final = object()
 #: An integer reply, used to probe the fast parser's state. The parser only returns it as an integer
 #: if it's between requests.
-_PROBE_REPLY: Final = b":7\r\n"
-_PROBE_VALUE: Final = 7
+_BOUNDARY_PROBE_BYTES: Final = b":7\r\n"
+_BOUNDARY_PROBE_VALUE: Final = 7
 _NO_PARSER: Final[Any] = None
 _JOIN: Final = b"".join
 _CRLF: Final = b"\r\n"
@@ -70,25 +70,25 @@ Request = list[bytes]
 
 
 class RequestStream:
-    """An incremental parser for a client's input. `read` returns the complete requests.
+    """An incremental parser for a client's input. `parse_requests` returns the complete requests.
 
-    All arguments are bytes. After `read`, `failure` holds any protocol error that follows the
-    returned requests, and `unread` is set if `read(b"")` would return more. That happens for
-    unauthenticated clients, whose requests are returned one at a time because logging in changes
-    the limits.
+    All arguments are bytes. After `parse_requests`, `failure` holds any protocol error that follows
+    the returned requests, and `has_unparsed_input` is set if `read(b"")` would return more. That
+    happens for unauthenticated clients, whose requests are returned one at a time because logging
+    in changes the limits.
     """
 
     __slots__ = (
         "_bulk_max_bytes",
-        "_feed",
+        "_feed_fast_parser",
         "_gets",
         "_has_data",
         "exact_parser",
-        "held",
+        "has_unparsed_input",
+        "held_input",
         "is_unauthenticated",
         "pending_bytes",
         "protocol_error",
-        "unread",
     )
 
     def __init__(self, bulk_max_bytes: int, is_unauthenticated: bool = False) -> None:
@@ -97,56 +97,56 @@ class RequestStream:
         #: error and no unread input.
         self.exact_parser: ExactParser | None = None
         #: Input that hasn't been parsed yet because the client must read its replies first.
-        self.held: deque[bytes] = deque()
+        self.held_input: deque[bytes] = deque()
         #: The combined size of the held input and any incomplete request.
         self.pending_bytes = 0
         self.is_unauthenticated = is_unauthenticated
         self.protocol_error: ProtocolError | None = None
-        self.unread = False
+        self.has_unparsed_input = False
         # The core does the parsing for most clients, so create the fast parser lazily.
-        self._feed: Callable[[bytes], None] = _NO_PARSER
+        self._feed_fast_parser: Callable[[bytes], None] = _NO_PARSER
         if is_unauthenticated:
             self.exact_parser = ExactParser(is_unauthenticated)
 
     def hold(self, data: bytes) -> None:
         """Hold input to be parsed later."""
-        self.held.append(data)
+        self.held_input.append(data)
         self.pending_bytes += len(data)
 
-    def hold_first(self, data: bytes) -> None:
+    def hold_at_front(self, data: bytes) -> None:
         """Hold input, placing it before any input that is already held."""
-        self.held.appendleft(data)
+        self.held_input.appendleft(data)
         self.pending_bytes += len(data)
 
     def take_held(self) -> bytes:
         """Remove and return the oldest held input. Between requests, the core can parse it."""
-        data = self.held.popleft()
+        data = self.held_input.popleft()
         self.pending_bytes -= len(data)
         return data
 
     def _reset_fast_parser(self) -> None:
         """Reset the fast parser."""
         reader: Any = hiredis.Reader(notEnoughData=NOT_ENOUGH_DATA)
-        self._feed = reader.feed
+        self._feed_fast_parser = reader.feed
         self._gets = reader.gets
         self._has_data = reader.has_data
 
-    def read(self, data: bytes) -> list[Request]:
+    def parse_requests(self, data: bytes) -> list[Request]:
         """Add input from the socket, and return the complete requests."""
         if self.exact_parser is not None:
             return self._continue_with_exact_parser(self.exact_parser, data)
         if (
-            data[:_HEADER_PREFIX_BYTES] not in _REGULAR_ARRAY_HEADERS
-            and _MATCH_LONG_ARRAY_HEADER(data) is None
+            data[:_HEADER_PREFIX_BYTES] not in _SHORT_ARRAY_HEADER_PREFIXES
+            and _MATCH_100_TO_9999_ARGS_HEADER(data) is None
         ):
             return self._read_with_exact_parser(data) if data else []
         if data.find(b"*", _HEADER_PREFIX_BYTES) > 0 and FIND_LARGE_ARRAY_HEADER(
             data, _HEADER_PREFIX_BYTES
         ):
             return self._read_with_exact_parser(data)
-        if self._feed is _NO_PARSER:
+        if self._feed_fast_parser is _NO_PARSER:
             self._reset_fast_parser()
-        self._feed(data)
+        self._feed_fast_parser(data)
         try:
             request = self._gets()
             if not self._has_data() and data[-1] == _LF:
@@ -178,9 +178,9 @@ class RequestStream:
         # The parser also consumes a lone type byte, so check that the data ends with a line break.
         if self._has_data() or data[-1] != _LF:
             return False
-        self._feed(_PROBE_REPLY)
+        self._feed_fast_parser(_BOUNDARY_PROBE_BYTES)
         try:
-            return bool(self._gets() == _PROBE_VALUE)
+            return bool(self._gets() == _BOUNDARY_PROBE_VALUE)
         except FAST_PARSER_ERRORS:
             return False
 
@@ -193,7 +193,7 @@ class RequestStream:
         self._reset_fast_parser()
         if requests:
             try:
-                consumed_bytes = _encoded_bytes(requests)
+                consumed_bytes = _encoded_size(requests)
             except TypeError:
                 return self._read_with_exact_parser(data)
             if (
@@ -222,31 +222,31 @@ class RequestStream:
         if data:
             parser.feed(data)
         parser.is_unauthenticated = self.is_unauthenticated
-        self.unread = False
+        self.has_unparsed_input = False
         requests: list[Request] = []
         try:
             while (request := parser.gets(self._bulk_max_bytes)) is not False:
                 requests.append(request)
                 if self.is_unauthenticated:
-                    self.unread = True
+                    self.has_unparsed_input = True
                     break
                 if parser.next_is_array:
                     # The next request looks regular, so switch back to the fast parser.
                     self.exact_parser = None
-                    self.pending_bytes = sum(map(len, self.held))
+                    self.pending_bytes = sum(map(len, self.held_input))
                     rest = parser.take_unparsed()
-                    return [*requests, *self.read(rest)]
+                    return [*requests, *self.parse_requests(rest)]
         except ProtocolError as failure:
             self.protocol_error = failure
         self._update_pending_state(parser)
         return requests
 
     def _update_pending_state(self, parser: ExactParser) -> None:
-        if self.is_unauthenticated and not self.unread:
-            parser.free_parsed()
+        if self.is_unauthenticated and not self.has_unparsed_input:
+            parser.discard_parsed_input()
         self.pending_bytes = parser.buffered_bytes
-        if self.held:
-            self.pending_bytes += sum(map(len, self.held))
+        if self.held_input:
+            self.pending_bytes += sum(map(len, self.held_input))
         if (
             parser.is_at_request_boundary
             and not self.is_unauthenticated
@@ -254,13 +254,13 @@ class RequestStream:
         ):
             self.exact_parser = None
 
-    def drop(self) -> None:
+    def discard_input(self) -> None:
         """Discard all input, because the connection is being closed."""
         self.exact_parser = (
             ExactParser(self.is_unauthenticated) if self.is_unauthenticated else None
         )
         self.protocol_error = None
-        self.held.clear()
+        self.held_input.clear()
         self.pending_bytes = 0
         self._reset_fast_parser()
 
@@ -283,7 +283,10 @@ def _are_bulk_string_arrays(requests: list[Request], data: bytes) -> bool:
     For short input, also verify that `data` is their canonical encoding.
     """
     try:
-        if len(requests) <= _REENCODED_REQUESTS_MAX and len(data) <= _REENCODED_MAX_BYTES:
+        if (
+            len(requests) <= _VERIFY_BY_REENCODE_MAX_REQUESTS
+            and len(data) <= _VERIFY_BY_REENCODE_MAX_BYTES
+        ):
             return _JOIN([pack_bulks(tuple(request)) for request in requests]) == data
         _JOIN(chain.from_iterable(requests))
         return set(map(type, requests)) == {list}
@@ -291,7 +294,7 @@ def _are_bulk_string_arrays(requests: list[Request], data: bytes) -> bool:
         return False
 
 
-def _encoded_bytes(requests: list[Request]) -> int:
+def _encoded_size(requests: list[Request]) -> int:
     """Return the encoded size of these requests, assuming that they are regular."""
     lengths = list(map(len, chain.from_iterable(requests)))
     counts = list(map(len, requests))

@@ -19,11 +19,11 @@ from .system.log import RedisLog
 #: Descriptors for purposes other than clients: listeners, files, pipes.
 RESERVED_DESCRIPTORS: Final = 32
 #: One link to each member, and one from it.
-_LINKS_PER_MEMBER: Final = 2
+_BUS_LINKS_PER_MEMBER: Final = 2
 #: The minimum number of unidentified links, so that nodes can meet even if descriptors are scarce.
-_UNIDENTIFIED_LINKS_MIN: Final = 8
+_UNIDENTIFIED_BUS_LINKS_MIN: Final = 8
 #: Each HTTP connection needs its own socket, one for the data plane, and links to other nodes.
-_HTTP_DESCRIPTORS: Final = 4 * HTTP_CONNECTIONS_MAX
+_RESERVED_HTTP_DESCRIPTORS: Final = 4 * HTTP_CONNECTIONS_MAX
 
 
 class ServerConfigFile:
@@ -59,13 +59,13 @@ class LiveSettings:
         self._config = plane.machine.config
         #: The open listeners; changed in place.
         self._listeners = listeners
-        self._admit = admit
+        self._admission_check = admit
         #: The current addresses and port.
         self._bound_hosts_and_port = (self._config.bind, self._config.port)
         hooks: tuple[tuple[str, Callable[[], str | None]], ...] = (
             ("port", self._rebind_port),
             ("bind", self._rebind_addresses),
-            ("maxclients", self._make_room),
+            ("maxclients", self._raise_descriptor_limit),
             ("loglevel", self._set_log_level),
         )
         for name, hook in hooks:
@@ -103,11 +103,11 @@ class LiveSettings:
                 return False
             for listener in opened:
                 self._listeners.append(listener)
-                self._plane.listen(listener, self._admit)
+                self._plane.listen(listener, self._admission_check)
         self._bound_hosts_and_port = requested
         return True
 
-    def _make_room(self) -> str | None:
+    def _raise_descriptor_limit(self) -> str | None:
         """Raise the descriptor limit for a new value of `maxclients`."""
         reserved = reserved_descriptors(self._plane.machine)
         possible = fit_clients_to_descriptor_limit(self._config.maxclients, reserved)
@@ -124,11 +124,13 @@ class LiveSettings:
 
 def reserved_descriptors(machine: Machine) -> int:
     """Return the number of descriptors reserved for purposes other than clients."""
-    reserved = RESERVED_DESCRIPTORS + (_HTTP_DESCRIPTORS if machine.config.http_port else 0)
+    reserved = RESERVED_DESCRIPTORS + (
+        _RESERVED_HTTP_DESCRIPTORS if machine.config.http_port else 0
+    )
     if machine.cluster is None:
         return reserved
     members = len(machine.cluster.core.state.nodes)
-    return reserved + UNIDENTIFIED_LINKS_MAX + _LINKS_PER_MEMBER * members
+    return reserved + UNIDENTIFIED_LINKS_MAX + _BUS_LINKS_PER_MEMBER * members
 
 
 def fit_clients_to_descriptor_limit(requested: int, reserved: int) -> int:
@@ -141,7 +143,7 @@ def fit_clients_to_descriptor_limit(requested: int, reserved: int) -> int:
     return min(requested, max(1, ceiling // 4, ceiling - reserved))
 
 
-def max_unidentified_links(machine: Machine) -> int:
+def max_unidentified_bus_links(machine: Machine) -> int:
     """Return how many unidentified bus links fit in the remaining descriptors."""
     assert machine.cluster is not None
     requested = machine.config.maxclients + reserved_descriptors(machine)
@@ -149,5 +151,5 @@ def max_unidentified_links(machine: Machine) -> int:
     # A member's link starts out unidentified, and already has a descriptor reserved.
     return min(
         UNIDENTIFIED_LINKS_MAX,
-        max(left, _UNIDENTIFIED_LINKS_MIN, len(machine.cluster.core.state.nodes)),
+        max(left, _UNIDENTIFIED_BUS_LINKS_MIN, len(machine.cluster.core.state.nodes)),
     )

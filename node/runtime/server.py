@@ -16,7 +16,7 @@ from ..config import Config
 from ..core import IS_COMPILED
 from ..dispatch.context import NodeContext
 from ..durable.ports import ShardRuntime
-from ..durable.storage import StillMemberError
+from ..durable.storage import DurableModeRequiredError
 from ..errors import CommandError
 from ..extensions.running import THREAD_STATE
 from ..extensions.work import SuspendedCommands
@@ -40,14 +40,14 @@ from .cluster.bus import Bus
 from .cluster.key_transfer import KeySender
 from .cluster.slot_transfer import SlotSender
 from .extensions.files import load_extensions
-from .extensions.imports import import_and_keep_alive
-from .extensions.source_process import SourceProcess
+from .extensions.imports import import_with_heartbeats
+from .extensions.source_process import SourceWorkerSupervisor
 from .extensions.work import ExtensionJobRunner
 from .live_settings import (
     LiveSettings,
     ServerConfigFile,
     fit_clients_to_descriptor_limit,
-    max_unidentified_links,
+    max_unidentified_bus_links,
     reserved_descriptors,
 )
 from .persistence.persistence import ServerPersistence
@@ -61,7 +61,7 @@ from .system.garbage import YoungGenerationCollector
 from .system.log import RedisLog
 from .system.memory import MemoryMonitor
 from .system.nodes_file import NodesFile, NodesFileError
-from .system.position_file import PositionFile
+from .system.position_file import AofPositionFile
 from .system.process_info import SystemProcess
 from .system.reloading import CredentialReloader
 from .system.threads import WorkerThreadPool
@@ -129,22 +129,27 @@ class Server:
         credentials = load_credential_files(self.machine)
         self.plane = DataPlane(self.machine)
         self._reloaders = [
-            CredentialReloader(each, self.machine, self.plane.flush_awake) for each in credentials
+            CredentialReloader(each, self.machine, self.plane.flush_woken_clients)
+            for each in credentials
         ]
         YoungGenerationCollector(self.machine.chores, self.machine.keyspace.effects)
-        self._training_thread = WorkerThreadPool(self.plane, "compression", 1)
-        self.machine.parts[NodeContext].compression.connect(self._training_thread.begin)
-        own_process.connect(self.plane.serve_while_busy, self.request_stop)
+        self._compression_training_thread = WorkerThreadPool(self.plane, "compression", 1)
+        self.machine.parts[NodeContext].compression.set_job_runner(
+            self._compression_training_thread.start_offset
+        )
+        own_process.set_callbacks(self.plane.serve_during_long_command, self.request_stop)
         self.persistence = ServerPersistence(self.machine, self.plane, log, disk)
         self.bus: Bus | None = None
         self._bus_listeners: list[sockets.Socket] = []
         self.listeners: list[sockets.Socket] = []
         self._unix_listener: sockets.Socket | None = None
-        self._stop = trio.Event()
+        self._stop_event = trio.Event()
         self._stop_signal_count = 0
         self.exit_code = 0
-        self.live_settings = LiveSettings(self.plane, log, self.listeners, self.admit)
-        self.tls = TlsServer(self.plane, log, self.admit)
+        self.live_settings = LiveSettings(
+            self.plane, log, self.listeners, self.client_rejection_error
+        )
+        self.tls = TlsServer(self.plane, log, self.client_rejection_error)
         self.http: HttpPort | None = None
         self.forwarder: Forwarder | None = None
         # A program that embeds this node may have declared sources that aren't in the node's
@@ -152,21 +157,23 @@ class Server:
         has_sources = DECLARED_SOURCES and any(
             name == "extension" for name, _ in config.unhandled_lines
         )
-        self.source_process = SourceProcess(self.plane, log, directory) if has_sources else None
+        self.source_process = (
+            SourceWorkerSupervisor(self.plane, log, directory) if has_sources else None
+        )
         self.key_sender = KeySender(self.machine, self.plane, self.tls.maybe_bus_contexts)
         self.slot_sender: SlotSender | None = None
-        self.extension_work = ExtensionJobRunner(self.plane, self.tls.maybe_bus_contexts)
-        self.machine.parts[SuspendedCommands].connect(self.extension_work)
-        self.full_sync = FullSyncSender(self.plane, log, self.persistence)
+        self.extension_job_runner = ExtensionJobRunner(self.plane, self.tls.maybe_bus_contexts)
+        self.machine.parts[SuspendedCommands].set_executor(self.extension_job_runner)
+        self.full_sync_sender = FullSyncSender(self.plane, log, self.persistence)
         self.replica_link = ReplicaLink(
             self.plane, log, self.persistence, self.tls.maybe_replication_contexts
         )
-        self.machine.replication.connect(self.replica_link, self.full_sync)
+        self.machine.replication.attach_runtime(self.replica_link, self.full_sync_sender)
         # In a shared process, other memory usage would be attributed to this node.
         if not shares_process:
             self.machine.defrag.count_all_pages_as_own()
         is_watched = not shares_process and MemoryMonitor.is_supported()
-        self._memory_watch = MemoryMonitor(self.machine) if is_watched else None
+        self._memory_monitor = MemoryMonitor(self.machine) if is_watched else None
 
     def request_stop(self, exit_code: int = 0) -> None:
         """Start an orderly shutdown, and stop accepting clients."""
@@ -175,7 +182,7 @@ class Server:
             listener = self.listeners.pop()
             self.plane.stop_listening(listener)
             listener.close()
-        self._stop.set()
+        self._stop_event.set()
 
     def open_listeners(self) -> None:
         """Bind all ports and lock the files; raises CannotListenError or ConfigError."""
@@ -194,7 +201,7 @@ class Server:
             # Imported lazily to keep startup fast for nodes without HTTP.
             from .http.port import HttpPort
 
-            self.http = HttpPort(self.plane, self.log, self.admit, self.tls)
+            self.http = HttpPort(self.plane, self.log, self.client_rejection_error, self.tls)
             self.http.open()
         if not (self.listeners or self.tls.is_listening):
             raise CannotListenError("Configured to not listen anywhere, exiting.")
@@ -203,9 +210,9 @@ class Server:
         except BlockingIOError as failure:
             raise CannotListenError(failure.strerror) from None
         if config.cluster_enabled:
-            self._join_cluster()
+            self._set_up_cluster_bus()
 
-    def _join_cluster(self) -> None:
+    def _set_up_cluster_bus(self) -> None:
         """Read nodes.conf, bind the bus port, start the gossip core; raises CannotListenError."""
         port = bus_port(self.config)
         if port > _PORT_MAX:
@@ -226,10 +233,10 @@ class Server:
             update_clock(self.machine.clock)
             if stored is None:
                 self.log.notice("No cluster configuration found, I'm a new node")
-            cluster = self.machine.join(self.bus, stored, self.gossip_rng)
+            cluster = self.machine.enable_cluster_mode(self.bus, stored, self.gossip_rng)
             if self.config.cluster_join:
-                planning.start_planning(self.machine, self.bus, self.persistence.set_aside)
-        except (NodesFileError, StillMemberError) as failure:
+                planning.start_planning(self.machine, self.bus, self.persistence.set_aside_files)
+        except (NodesFileError, DurableModeRequiredError) as failure:
             raise CannotListenError(str(failure)) from None
         except OSError as failure:
             raise CannotListenError(
@@ -241,15 +248,17 @@ class Server:
                 f"{corruption}"
             ) from None
         self.bus.cluster = cluster
-        THREAD_STATE.import_module = partial(import_and_keep_alive, cluster.keep_alive)
+        THREAD_STATE.import_module = partial(
+            import_with_heartbeats, cluster.send_heartbeats_while_busy
+        )
         boot_id = self.machine.process.boot_id
-        position_file = PositionFile(nodes_file.path, boot_id, self.persistence.disk, self.log)
-        cluster.shard.connect(
+        position_file = AofPositionFile(nodes_file.path, boot_id, self.persistence.disk, self.log)
+        cluster.durable_shard.attach_runtime(
             ShardRuntime(
                 self.plane, self.persistence, position_file, self.plane.scheduler.call_soon
             )
         )
-        self.bus.unidentified_links_max = partial(max_unidentified_links, self.machine)
+        self.bus.unidentified_links_max = partial(max_unidentified_bus_links, self.machine)
         self.bus.tls_contexts = self.tls.maybe_bus_contexts
         if self.config.cluster_forward:
             self._start_forwarding(cluster)
@@ -291,10 +300,10 @@ class Server:
             is_remote_slot=routing.is_served_elsewhere,
         )
 
-    def admit(self, client: sockets.Socket) -> str | None:
+    def client_rejection_error(self, client: sockets.Socket) -> str | None:
         """Return the error with which to reject a client, or None to accept it."""
         is_full = len(self.machine.clients.sessions) >= self._maxclients_for(client)
-        if is_full and not drop_stalled_login(self.machine, self.plane.close):
+        if is_full and not drop_stalled_login(self.machine, self.plane.close_connection):
             return "-ERR max number of clients reached\r\n"
         if (
             self.config.protected_mode
@@ -311,7 +320,7 @@ class Server:
         its members can't connect. Clients from a member's host get the full limit.
         """
         cluster = self.machine.cluster
-        hosts = [] if cluster is None else cluster.shard.member_hosts()
+        hosts = [] if cluster is None else cluster.durable_shard.member_hosts()
         if not hosts or peer_ip(client) in hosts:
             return self.config.maxclients
         return max(1, self.config.maxclients - len(hosts))
@@ -323,9 +332,9 @@ class Server:
             self.log.warning(_PURE_PYTHON_WARNING)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_signals)
-            await nursery.start(self._load_and_announce)
+            await nursery.start(self._load_data_and_announce_ready)
             for listener in self.listeners:
-                self.plane.listen(listener, self.admit)
+                self.plane.listen(listener, self.client_rejection_error)
             self.plane.set_io_threads(self.config.io_threads)
             nursery.start_soon(self.plane.run)
             nursery.start_soon(self.tls.run)
@@ -334,7 +343,7 @@ class Server:
             if self.http is not None:
                 nursery.start_soon(self.http.run)
             nursery.start_soon(self.key_sender.run)
-            nursery.start_soon(self.extension_work.run)
+            nursery.start_soon(self.extension_job_runner.run)
             if self.forwarder is not None:
                 nursery.start_soon(self.forwarder.tasks.run)
             if self.source_process is not None:
@@ -344,39 +353,39 @@ class Server:
             if self.bus is not None:
                 nursery.start_soon(self.bus.run, self._bus_listeners)
                 nursery.start_soon(self._tick_cluster)
-                nursery.start_soon(self._tick_shard)
-            if self._memory_watch is not None:
+                nursery.start_soon(self._tick_durable_shard)
+            if self._memory_monitor is not None:
                 nursery.start_soon(
-                    self._memory_watch.run, partial(sleep_until_tick, TICK_MS / 1000)
+                    self._memory_monitor.run, partial(sleep_until_tick, TICK_MS / 1000)
                 )
             nursery.start_soon(self._tick)
-            nursery.start_soon(self.full_sync.run)
-            nursery.start_soon(self._replicate)
-            await self._stop.wait()
+            nursery.start_soon(self.full_sync_sender.run)
+            nursery.start_soon(self._run_replica_link)
+            await self._stop_event.wait()
             nursery.cancel_scope.cancel()
         self._shut_down()
         return self.exit_code
 
-    async def _load_and_announce(self, task_status: trio.TaskStatus[None]) -> None:
+    async def _load_data_and_announce_ready(self, task_status: trio.TaskStatus[None]) -> None:
         """Load the data. If that is slow, serve clients and the bus in the meantime."""
         is_loaded = await self.persistence.load_at_start(task_status.started)
         if self.machine.cluster is not None:
-            is_loaded = self.machine.cluster.shard.may_start(is_loaded=is_loaded)
+            is_loaded = self.machine.cluster.durable_shard.may_continue_startup(is_loaded=is_loaded)
         if not is_loaded:
             self.request_stop(1)
             return
         if self.machine.cluster is not None:
-            self.machine.cluster.reconcile_loaded_keys(self.machine.persistence.loaded_metadata)
-            self.machine.cluster.shard.start()
+            self.machine.cluster.reconcile_loaded_keys(self.machine.persistence.loaded_aux_fields)
+            self.machine.cluster.durable_shard.start()
         self._announce_ready()
 
-    async def _replicate(self) -> None:
+    async def _run_replica_link(self) -> None:
         """Follow a primary, after the node's own data has been loaded."""
         while self.machine.loading.is_active:  # noqa: ASYNC110
             await trio.sleep(TICK_MS / 1000)
         replication, requested = self.machine.replication, self.config.replicaof
         if requested is not None:
-            replication.follow(requested.host, requested.port)
+            replication.replicate_from(requested.host, requested.port)
         await self.replica_link.run()
 
     def _announce_ready(self) -> None:
@@ -398,20 +407,20 @@ class Server:
         self.tls.close()
         for listener in self._bus_listeners:
             listener.close()
-        self._training_thread.close(wait=False)
+        self._compression_training_thread.close(wait=False)
         self.plane.close_all()
         if self.machine.cluster is not None:
-            self.machine.cluster.shard.close()
+            self.machine.cluster.durable_shard.close()
         self.persistence.close()
         if self._unix_listener is not None and self.config.unixsocket:
-            self._remove("unix socket", self.config.unixsocket)
+            self._remove_file("unix socket", self.config.unixsocket)
         if self.config.pidfile and _is_own_pid_file(self.config.pidfile):
-            self._remove("pid", self.config.pidfile)
+            self._remove_file("pid", self.config.pidfile)
         if not self.exit_code:
             name = "Sentinel" if self.config.is_sentinel else "Redis"
             self.log.warning(f"{name} is now ready to exit, bye bye...")
 
-    def _remove(self, description: str, path: str) -> None:
+    def _remove_file(self, description: str, path: str) -> None:
         """Delete a file. After a failure, skip logging so that the cause stays the last line."""
         if not self.exit_code:
             self.log.notice(f"Removing the {description} file.")
@@ -436,7 +445,7 @@ class Server:
         try:
             # Let Ctrl-C interrupt the final snapshot, which can take a long time.
             with signals.handling_interrupts(self._exit_immediately):
-                self.machine.parts[Shutdown].begin(
+                self.machine.parts[Shutdown].start_offset(
                     ShutdownOptions(
                         save,
                         "force" in modifiers,
@@ -467,12 +476,14 @@ class Server:
             deadline_ms = machine.clients.next_deadline_ms()
             if deadline_ms is not None:
                 clock = machine.clock
-                remaining_s = (deadline_ms + clock.shift_ms) / 1000 - clock.unix_time_us() / 1e6
+                remaining_s = (
+                    deadline_ms + clock.test_time_shift_ms
+                ) / 1000 - clock.unix_time_us() / 1e6
                 pause_s = min(pause_s, max(0.001, remaining_s))
             await sleep_until_tick(pause_s)
             update_clock(self.machine.clock)
             machine.tick(lambda: True)  # The scheduler runs the chores.
-            self.plane.flush_awake()
+            self.plane.flush_woken_clients()
 
     async def _tick_cluster(self) -> None:
         """Run the timer of the gossip core."""
@@ -482,16 +493,19 @@ class Server:
             await sleep_until_tick(TICK_MS / 1000)
             update_clock(self.machine.clock)
             cluster.tick()
-            self.plane.flush_awake()
+            self.plane.flush_woken_clients()
 
-    async def _tick_shard(self) -> None:
+    async def _tick_durable_shard(self) -> None:
         """Run the timer of a durable shard."""
         cluster = self.machine.cluster
         assert cluster is not None
         sleep = trio.CancelScope()
-        cluster.shard.set_tick_scheduler(lambda: sleep.cancel())
+        cluster.durable_shard.set_tick_scheduler(lambda: sleep.cancel())
         while True:
-            is_on, sixteenth_ms = cluster.shard.is_enabled, self.config.cluster_node_timeout // 16
+            is_on, sixteenth_ms = (
+                cluster.durable_shard.is_durable_mode_on,
+                self.config.cluster_node_timeout // 16,
+            )
             with sleep:
                 await sleep_until_tick(
                     (min(TICK_MS, max(10, sixteenth_ms)) if is_on else TICK_MS) / 1000
@@ -500,9 +514,9 @@ class Server:
             if not is_on:
                 continue
             update_clock(self.machine.clock)
-            cluster.shard.tick()
+            cluster.durable_shard.tick()
             cluster.shard_members.on_tick()
-            self.plane.flush_awake()
+            self.plane.flush_woken_clients()
 
     def _raise_descriptor_limit(self) -> None:
         """Raise the descriptor limit for `maxclients`, or reduce `maxclients`."""
@@ -536,10 +550,10 @@ def notify_supervisor(config: Config, log: RedisLog, state: str) -> None:
             log.warning(f"Cannot notify systemd: {failure}")
 
 
-def banner(config: Config) -> str:
+def startup_banner(config: Config) -> str:
     """Return the startup banner. Test harnesses search it for ` PID: N`."""
     return (
         f"\n     o---o      Clustrio, compatible with Redis {REDIS_VERSION}\n    / \\ / \\     "
-        f"Running in {config.mode} mode\n   o---o---o    Port: {config.port}\n    \\ / \\ /     "
-        f"PID: {process.current_pid()}\n     o---o\n\n"
+        f"Running in {config.server_mode} mode\n   o---o---o    Port: {config.port}\n    \\ / \\ / "
+        f"    PID: {process.current_pid()}\n     o---o\n\n"
     )

@@ -26,11 +26,11 @@ _SIZE_T_BYTES: Final = 8
 _LUA_NUMBER_BYTES: Final = 8
 #: The size of a function's header after the source name: two line numbers, then one byte each for
 #: the upvalue count, the parameter count, the vararg flag and the register count.
-_PROLOGUE_BYTES: Final = 2 * _INT_BYTES + 4
+_FUNCTION_HEADER_BYTES: Final = 2 * _INT_BYTES + 4
 #: The maximum number of registers in a function.
 _REGISTERS_MAX: Final = 250
 #: The stack always has room for this many copied parameters.
-_SAFE_PARAMETER_COUNT: Final = 3
+_STACK_SAFE_PARAMETERS_MAX: Final = 3
 _MOVE, _LOAD_CONSTANT, _GET_UPVALUE, _GET_GLOBAL, _GET_TABLE = 0, 1, 4, 5, 6
 _SELF, _CALL, _TAIL_CALL, _RETURN, _SET_LIST, _CLOSURE, _VARARG = 11, 28, 29, 30, 34, 36, 37
 #: Instructions that can load a callable value into a register.
@@ -66,27 +66,27 @@ class _ChunkPatcher:
 
     def patch_function(self, offset: int, *, is_outermost: bool) -> int:
         """Patch a function and its nested functions, and return its end offset."""
-        start, offset = offset, self._skip_string(offset) + _PROLOGUE_BYTES
+        start, offset = offset, self._skip_string(offset) + _FUNCTION_HEADER_BYTES
         upvalues, parameters, is_vararg, registers = self.data[offset - 4 : offset]
-        count = self._read(offset, _INT_BYTES)
+        count = self._read_int(offset, _INT_BYTES)
         offset += _INT_BYTES
         self._rewrite_tail_calls(offset, count, is_outermost=is_outermost)
         offset += count * _INT_BYTES
         offset = self._skip_constants(offset)
-        count = self._read(offset, _INT_BYTES)
+        count = self._read_int(offset, _INT_BYTES)
         offset += _INT_BYTES
         for _ in range(count):
             offset = self.patch_function(offset, is_outermost=False)
-        offset += _INT_BYTES + self._read(offset, _INT_BYTES) * _INT_BYTES
-        count = self._read(offset, _INT_BYTES)
+        offset += _INT_BYTES + self._read_int(offset, _INT_BYTES) * _INT_BYTES
+        count = self._read_int(offset, _INT_BYTES)
         offset += _INT_BYTES
         for _ in range(count):
             offset = self._skip_string(offset) + 2 * _INT_BYTES
-        count = self._read(offset, _INT_BYTES)
+        count = self._read_int(offset, _INT_BYTES)
         offset += _INT_BYTES
         for _ in range(count):
             offset = self._skip_string(offset)
-        if is_vararg and parameters > _SAFE_PARAMETER_COUNT:
+        if is_vararg and parameters > _STACK_SAFE_PARAMETERS_MAX:
             self._wrap_vararg_function(start, offset, upvalues, 1 + parameters + registers)
         return offset
 
@@ -109,14 +109,14 @@ class _ChunkPatcher:
         # The wrapper's three debug information tables are empty.
         self._insertions += [(start, bytes(head)), (end, bytes(3 * _INT_BYTES))]
 
-    def _read(self, offset: int, size: int) -> int:
+    def _read_int(self, offset: int, size: int) -> int:
         return int.from_bytes(self.data[offset : offset + size], "little")
 
     def _skip_string(self, offset: int) -> int:
-        return offset + _SIZE_T_BYTES + self._read(offset, _SIZE_T_BYTES)
+        return offset + _SIZE_T_BYTES + self._read_int(offset, _SIZE_T_BYTES)
 
     def _skip_constants(self, offset: int) -> int:
-        count = self._read(offset, _INT_BYTES)
+        count = self._read_int(offset, _INT_BYTES)
         offset += _INT_BYTES
         for _ in range(count):
             kind = self.data[offset]
@@ -137,15 +137,15 @@ class _ChunkPatcher:
                 is_number = False
             elif operation == _SET_LIST:
                 # For a very long list, the next word holds the position rather than an instruction.
-                is_number = self._read(offset, _INT_BYTES) >> 14 & 0x1FF == 0
+                is_number = self._read_int(offset, _INT_BYTES) >> 14 & 0x1FF == 0
             elif operation == _TAIL_CALL and (is_outermost or self._calls_global(start, offset)):
                 self.data[offset] = self.data[offset] & 0xC0 | _CALL
 
     def _calls_global(self, start: int, call_offset: int) -> bool:
         """Return whether the callee is derived from a global, possibly via fields and calls."""
-        register = self._read(call_offset, _INT_BYTES) >> 6 & 0xFF
+        register = self._read_int(call_offset, _INT_BYTES) >> 6 & 0xFF
         for offset in range(call_offset - _INT_BYTES, start - 1, -_INT_BYTES):
-            instruction = self._read(offset, _INT_BYTES)
+            instruction = self._read_int(offset, _INT_BYTES)
             operation = instruction & 0x3F
             if operation not in _REGISTER_LOAD_OPCODES or instruction >> 6 & 0xFF != register:
                 continue

@@ -19,10 +19,10 @@ from ..dispatch.debug_switches import DebugSwitches
 from ..dispatch.gate import Gate
 from ..dispatch.registry import Command, Flag, Trait
 from ..dispatch.session import ClientKind, Session
-from ..errors import OUT_OF_MEMORY, REPLY_TOO_LONG, CommandError
+from ..errors import NO_MEMORY_FOR_REPLY, OUT_OF_MEMORY, CommandError
 from ..features.eviction import Eviction
 from ..resp.encoder import RESP2
-from ..values.numbers import format_double_passed
+from ..values.numbers import format_script_number_arg
 from .running import RunningScript
 
 #: One element of a reply, as passed to Lua.
@@ -52,7 +52,7 @@ _READ_ONLY_SCRIPT_ERROR: Final = CommandError(
 _NON_LOCAL_KEY_ERROR: Final = CommandError(
     b"ERR Script attempted to access a non local key in a cluster node"
 )
-_CROSS_SLOT: Final = CommandError(
+_CROSS_SLOT_ERROR: Final = CommandError(
     b"ERR Script attempted to access keys that do not hash to the same slot"
 )
 _CLUSTER_DOWN_ERRORS: Final = {
@@ -64,23 +64,21 @@ _CLUSTER_DOWN_ERRORS: Final = {
     ),
 }
 _INTERNAL_ERROR_REPLY: Final = b"-ERR internal error: the command failed, see the server's log\r\n"
-_LARGE_REPLY_BYTES: Final = 1024 * 1024
+_REPLY_MEMORY_CHECK_MIN_BYTES: Final = 1024 * 1024
 _ACL_CHECK_INVALID_COMMAND: Final = b"ERR Invalid command passed to redis.acl_check_cmd()"
 _ACL_CHECK_WRONG_ARITY: Final = b"ERR Wrong number of args for redis.acl_check_cmd()"
 #: Flags of commands that count as writes because they may be propagated.
 _WRITE_FLAGS: Final = Flag.WRITE | Flag.MAY_REPLICATE
 #: Groups of commands that scripts can never run, because they would change the script's own
 #: context.
-_GROUPS_FORBIDDEN_IN_SCRIPTS: Final = frozenset(
-    {"scripting", "transactions", "connection", "pubsub"}
-)
+_FORBIDDEN_COMMAND_GROUPS: Final = frozenset({"scripting", "transactions", "connection", "pubsub"})
 _EXACT_INTEGER_MAX: Final = 1 << 53
 _BULK, _INTEGER, _STATUS, _ARRAY, _MINUS = (*b"$:+*-",)
 #: Arrays of at least this many bytes are parsed here rather than in Lua, unless they have so many
 #: elements that they could overflow its stack.
-_LONG_ARRAY_BYTES: Final = 64
-_ITEMS_MAX: Final = 1000
-_ITEM_KINDS: Final = frozenset({bytes, int, bool})
+_FLAT_ARRAY_PARSE_MIN_BYTES: Final = 64
+_FLAT_ARRAY_ITEMS_MAX: Final = 1000
+_FLAT_ARRAY_ITEM_TYPES: Final = frozenset({bytes, int, bool})
 #: On the fast path, commands that take less time than this are never recorded in the slow log.
 _SLOWLOG_MIN_NS: Final = 1_000_000
 
@@ -103,11 +101,11 @@ class ScriptCalls:
         self._debug_switches = switches
         self._eviction = memory
         self._gate = gate
-        self._running = running
-        self._timer = context.timer
+        self._running_script = running
+        self._timer = context.timer_ns
         #: Returns whether Lua has memory for this many bytes.
-        self.has_room = has_room
-        self._reader = hiredis.Reader()
+        self.has_lua_memory_for = has_room
+        self._reply_parser = hiredis.Reader()
         #: Cache of allowed commands, keyed by the name as scripts spell it. Each entry holds the
         #: command, its minimum and maximum argument count, and whether it may write.
         self._command_cache: dict[bytes, tuple[Command, int, int, bool]] = {}
@@ -127,24 +125,24 @@ class ScriptCalls:
 
         `args` is None if an argument was neither a string nor a number.
         """
-        running = self._running
+        running = self._running_script
         session = running.session
         assert session is not None
         try:
             if not args:
                 raise _BAD_ARG_TYPE_ERROR if args is None else _NO_ARGS_ERROR
-            command, min_args, max_args, may_write = self._command_cache.get(args[0]) or self._find(
-                args
-            )
+            command, min_args, max_args, may_write = self._command_cache.get(
+                args[0]
+            ) or self._find_allowed_command(args)
             if not min_args <= len(args) <= max_args:
                 raise _WRONG_ARITY_ERROR
             if (
                 running.allows_any_slot
-                and not session.db.effects.observed
+                and not session.db.effects.has_consumers
                 # A running script can't wait for a snapshot.
-                and self._gate.can_skip(session, command, args, SNAPSHOT_CHECK)
+                and self._gate.can_bypass(session, command, args, SNAPSHOT_CHECK)
             ):
-                if may_write and running.rules.read_only:
+                if may_write and running.command_rules.read_only:
                     raise _READ_ONLY_SCRIPT_ERROR
                 running.has_written |= command.is_write
                 started_ns = self._timer()
@@ -155,7 +153,7 @@ class ScriptCalls:
                     raise
                 finally:
                     elapsed_ns = self._timer() - started_ns
-                    command.statistics.count_run(elapsed_ns, 1)
+                    command.statistics.record_calls(elapsed_ns, 1)
                     # A lower slow log threshold forces all clients through the gate, so this path
                     # isn't used.
                     if elapsed_ns >= _SLOWLOG_MIN_NS:
@@ -164,16 +162,16 @@ class ScriptCalls:
                         )
             else:
                 self._check_command_allowed(session, command, args, may_write)
-                reply = self._gate.call(session, command, args)
+                reply = self._gate.run_checked_command(session, command, args)
         except Exception as failure:
-            return self.on_failure(failure)
+            return self.error_reply_for(failure)
         reply = reply or b"*0\r\n"
         # Small replies always fit, because Lua has reserved memory for them.
-        if len(reply) > _LARGE_REPLY_BYTES and not self.has_room(len(reply)):
-            return self.on_failure(REPLY_TOO_LONG)
+        if len(reply) > _REPLY_MEMORY_CHECK_MIN_BYTES and not self.has_lua_memory_for(len(reply)):
+            return self.error_reply_for(NO_MEMORY_FOR_REPLY)
         return reply
 
-    def on_failure(self, failure: Exception) -> bytes:
+    def error_reply_for(self, failure: Exception) -> bytes:
         """Count or log an exception, and return the corresponding error reply."""
         if isinstance(failure, CommandError):
             self._context.request_stats.count_error(failure)
@@ -191,9 +189,9 @@ class ScriptCalls:
             return int(raw[1:-2])
         if kind == _STATUS:
             return None, raw[1:-2], True
-        session = self._running.session
+        session = self._running_script.session
         assert session is not None
-        if kind == _ARRAY and len(raw) >= _LONG_ARRAY_BYTES and session.encoder is RESP2:
+        if kind == _ARRAY and len(raw) >= _FLAT_ARRAY_PARSE_MIN_BYTES and session.encoder is RESP2:
             items = self._maybe_parse_flat_array(raw)
             if items is not None:
                 return None, None, *items
@@ -207,22 +205,22 @@ class ScriptCalls:
         """
         if b"\n+" in raw:
             return None
-        reader = self._reader
+        reader = self._reply_parser
         reader.feed(raw)
         items = reader.gets()
         if type(items) is not list or reader.has_data():
-            self._reader = hiredis.Reader()
+            self._reply_parser = hiredis.Reader()
             return None
-        if len(items) > _ITEMS_MAX:
+        if len(items) > _FLAT_ARRAY_ITEMS_MAX:
             return None
         if None in items:
             items = [False if item is None else item for item in items]
-        return items if _ITEM_KINDS.issuperset(map(type, items)) else None
+        return items if _FLAT_ARRAY_ITEM_TYPES.issuperset(map(type, items)) else None
 
-    def _find(self, args: list[bytes]) -> tuple[Command, int, int, bool]:
+    def _find_allowed_command(self, args: list[bytes]) -> tuple[Command, int, int, bool]:
         """Look up the command that a script calls. Raise CommandError if it isn't allowed."""
         name = args[0]
-        command = self._gate.find(name)
+        command = self._gate.find_command(name)
         if command is None:
             raise _UNKNOWN_COMMAND_ERROR
         is_single = not command.subcommands
@@ -241,7 +239,7 @@ class ScriptCalls:
         if Flag.NOSCRIPT in command.flags and (
             not self._debug_switches.allow_noscript_commands
             or (
-                command.spec.group in _GROUPS_FORBIDDEN_IN_SCRIPTS
+                command.spec.group in _FORBIDDEN_COMMAND_GROUPS
                 and Trait.ALLOWED_IN_DEBUG_SCRIPTS not in command.traits
             )
         ):
@@ -257,18 +255,22 @@ class ScriptCalls:
     def _check_command_allowed(
         self, session: Session, command: Command, args: list[bytes], may_write: bool
     ) -> None:
-        gate, running = self._gate, self._running
+        gate, running = self._gate, self._running_script
         flags = command.flags
         if Flag.STALE not in flags and gate.replication_rules.stale_data_error() is not None:
             raise CommandError(b"ERR Can not execute the command on a stale replica")
         if gate.authorize is not None:
             self._accounts.authorize_in_script(session, command, args)
-        if may_write and running.rules.read_only:
+        if may_write and running.command_rules.read_only:
             raise _READ_ONLY_SCRIPT_ERROR
         is_write = Flag.WRITE in flags
         if is_write and not running.has_written:
             gate.rerun_checks((CheckStep.DISK, CheckStep.REPLICATION), session, command, args)
-            if not running.rules.allow_oom and Flag.DENYOOM in flags and self._eviction.is_exceeded:
+            if (
+                not running.command_rules.allow_oom
+                and Flag.DENYOOM in flags
+                and self._eviction.is_out_of_memory
+            ):
                 raise OUT_OF_MEMORY
         if is_write:
             running.has_written = True
@@ -278,7 +280,7 @@ class ScriptCalls:
 
     def _check_route(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Check that this node serves the keys; a script with flags must also stay in one slot."""
-        running, route, keys_of = self._running, self._gate.route, command.key_finder
+        running, route, keys_of = self._running_script, self._gate.route, command.key_finder
         if keys_of is None or route is None:
             return
         session.asking = running.is_asking
@@ -288,7 +290,7 @@ class ScriptCalls:
             raise _CLUSTER_DOWN_ERRORS.get(failure.text, _NON_LOCAL_KEY_ERROR) from None
         finally:
             session.asking = False
-        if running.rules.allow_cross_slot or self._context.config.cluster_allow_cross_slot:
+        if running.command_rules.allow_cross_slot or self._context.config.cluster_allow_cross_slot:
             return
         keys = keys_of(args)
         if keys:
@@ -296,11 +298,11 @@ class ScriptCalls:
             if running.slot is None:
                 running.slot = slot
             elif running.slot != slot:
-                raise _CROSS_SLOT
+                raise _CROSS_SLOT_ERROR
 
     def acl_check_cmd(self, lua_args: Sequence[LuaArg]) -> bool | bytes:
         """Handle redis.acl_check_cmd: return whether the user is allowed, or an error message."""
-        session = self._running.session
+        session = self._running_script.session
         assert session is not None
         encoded_args = _maybe_args_as_bytes(lua_args)
         if encoded_args is None:
@@ -308,14 +310,14 @@ class ScriptCalls:
         args = list(encoded_args)
         if not args:
             return _NO_ARGS_ERROR.text
-        command = self._gate.find(args[0])
+        command = self._gate.find_command(args[0])
         if command is not None and command.subcommands and len(args) > 1:
             command = command.subcommands.get(args[1].upper())
         if command is None:
             return _ACL_CHECK_INVALID_COMMAND
         if not command.spec.accepts_arg_count(len(args)):
             return _ACL_CHECK_WRONG_ARITY
-        return session.account.maybe_denial(command, args, session.db.index) is None
+        return session.acl_user.maybe_denial(command, args, session.db.index) is None
 
 
 def _maybe_args_as_bytes(lua_args: Sequence[LuaArg]) -> tuple[bytes, ...] | None:
@@ -332,7 +334,7 @@ def _maybe_args_as_bytes(lua_args: Sequence[LuaArg]) -> tuple[bytes, ...] | None
             # Fast path: almost all numbers are small integers.
             is_small = type(lua_arg) is int and -_EXACT_INTEGER_MAX < lua_arg < _EXACT_INTEGER_MAX
             encoded_args.append(
-                b"%d" % lua_arg if is_small else format_double_passed(float(lua_arg))
+                b"%d" % lua_arg if is_small else format_script_number_arg(float(lua_arg))
             )
         else:
             return None

@@ -24,14 +24,14 @@ if TYPE_CHECKING:
     from .interpreter import Interpreter
 
 #: The time limit for loading a client's library.
-LOAD_LIMIT_MS: Final = 500
+LOAD_TIMEOUT_MS: Final = 500
 #: The time limit for a library in a snapshot. It is more generous because the library has loaded
 #: successfully before, possibly on a faster machine.
-SNAPSHOT_LOAD_LIMIT_MS: Final = 10_000
+SNAPSHOT_LOAD_TIMEOUT_MS: Final = 10_000
 ENGINE: Final = b"LUA"
 #: The approximate memory overhead of a library (excluding its code) and of a function.
-_LIBRARY_BYTES: Final = 500
-_FUNCTION_BYTES: Final = 700
+_LIBRARY_OVERHEAD_BYTES: Final = 500
+_FUNCTION_OVERHEAD_BYTES: Final = 700
 _BAD_PAYLOAD_FOOTER_MESSAGE: Final = b"ERR DUMP payload version or checksum are wrong"
 
 
@@ -44,10 +44,10 @@ class Function:
     library: bytes
     callback: object
     description: bytes | None
-    declaration: DeclaredScriptFlags
-    rules: ScriptPermissions
+    declared_flags: DeclaredScriptFlags
+    permissions: ScriptPermissions
     #: The rules for FCALL_RO.
-    read_only_rules: ScriptPermissions
+    read_only_permissions: ScriptPermissions
 
 
 @frozen
@@ -95,24 +95,26 @@ class Functions:
         return 0 if self._interpreter is None else self._interpreter.memory_bytes
 
     @property
-    def size_bytes(self) -> int:
+    def non_lua_bytes(self) -> int:
         """The memory that the libraries use outside of Lua."""
         return sum(
-            len(library.code) + _LIBRARY_BYTES + _FUNCTION_BYTES * len(library.functions)
+            len(library.code)
+            + _LIBRARY_OVERHEAD_BYTES
+            + _FUNCTION_OVERHEAD_BYTES * len(library.functions)
             for library in self.libraries.values()
         )
 
     def maybe_find(self, name: bytes) -> Function | None:
         return self._by_name.get(name) or self._by_name.get(name.lower())
 
-    def sources(self) -> list[bytes]:
+    def library_sources(self) -> list[bytes]:
         """Return the source code of all libraries, for snapshots."""
         return [library.code for library in self.libraries.values()]
 
     # --- changing ----------------------------------------------------------------------------
 
     def load(
-        self, code: bytes, replace: bool = False, *, limit_ms: int | None = LOAD_LIMIT_MS
+        self, code: bytes, replace: bool = False, *, limit_ms: int | None = LOAD_TIMEOUT_MS
     ) -> bytes:
         """Add a library and return its name. If this raises CommandError, nothing changes."""
         engine, name, text = parse_library_shebang(code)
@@ -130,9 +132,13 @@ class Functions:
 
     def load_from_snapshot(self, code: bytes) -> bytes:
         """Add a library from a snapshot, or replace the existing one."""
-        return self._load_reporting_timeout(code, replace=True, limit_ms=SNAPSHOT_LOAD_LIMIT_MS)
+        return self._load_library_or_log_timeout(
+            code, replace=True, limit_ms=SNAPSHOT_LOAD_TIMEOUT_MS
+        )
 
-    def _load_reporting_timeout(self, code: bytes, *, replace: bool, limit_ms: int | None) -> bytes:
+    def _load_library_or_log_timeout(
+        self, code: bytes, *, replace: bool, limit_ms: int | None
+    ) -> bytes:
         """Add one of several libraries. On timeout, name it in the error and in the log."""
         try:
             return self.load(code, replace, limit_ms=limit_ms)
@@ -157,8 +163,8 @@ class Functions:
                 each.callback,
                 each.description,
                 declaration,
-                declaration.rules(read_only=False),
-                declaration.rules(read_only=True),
+                declaration.to_permissions(read_only=False),
+                declaration.to_permissions(read_only=True),
             )
         return Library(name, code, functions)
 
@@ -193,7 +199,7 @@ class Functions:
         """Delete all libraries and the Lua state."""
         self.libraries.clear()
         self._by_name.clear()
-        if self._lua_states.running.session is None:
+        if self._lua_states.running_script.session is None:
             self._interpreter = None
 
     # --- staging sets -----------------------------------------------------------------------------
@@ -208,7 +214,7 @@ class Functions:
         self.libraries = dict(other.libraries)
         self._by_name = dict(other._by_name)
 
-    def join(self, other: "Functions", *, replace: bool) -> None:
+    def merge_libraries(self, other: "Functions", *, replace: bool) -> None:
         """Add the libraries of another set. If this raises CommandError, nothing changes."""
         known = self.libraries.keys() & other.libraries.keys()
         if known and not replace:
@@ -222,7 +228,9 @@ class Functions:
 
     def dump(self) -> bytes:
         """Serialize all libraries for FUNCTION RESTORE."""
-        return encode_functions(self.sources(), compress=self._context.config.rdbcompression)
+        return encode_functions(
+            self.library_sources(), compress=self._context.config.rdbcompression
+        )
 
     def load_untrusted_dump(self, payload: bytes, *, has_time_limit: bool = True) -> "Functions":
         """Load a FUNCTION DUMP payload into a staging set, or raise CommandError."""
@@ -233,11 +241,11 @@ class Functions:
         except CorruptSnapshotError as failure:
             raise CommandError(b"ERR " + failure.reason.encode()) from None
         read = self.new_staging_set()
-        timer = self._context.timer
-        deadline_ns = timer() + SNAPSHOT_LOAD_LIMIT_MS * 1_000_000
+        timer = self._context.timer_ns
+        deadline_ns = timer() + SNAPSHOT_LOAD_TIMEOUT_MS * 1_000_000
         for code in codes:
-            limit_ms = min(LOAD_LIMIT_MS, max(0, (deadline_ns - timer()) // 1_000_000))
-            read._load_reporting_timeout(
+            limit_ms = min(LOAD_TIMEOUT_MS, max(0, (deadline_ns - timer()) // 1_000_000))
+            read._load_library_or_log_timeout(
                 code, replace=False, limit_ms=limit_ms if has_time_limit else None
             )
         return read

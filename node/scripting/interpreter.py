@@ -21,9 +21,9 @@ from lupa import lua51
 from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 
 from ..core import Loop, LuaState
-from ..dispatch.checks import SCRIPT_ERROR_MARK, MarksScriptErrors
+from ..dispatch.checks import SCRIPT_ERROR_MARK, ScriptErrorMarkingFeature
 from ..dispatch.context import NodeContext
-from ..errors import AlreadyCountedError, CommandError
+from ..errors import CommandError, CountedScriptCallError
 from ..resp.encoder import RESP2, RESP3, bulk
 from ..version import REDIS_VERSION
 from .bytecode import patch_bytecode
@@ -37,10 +37,10 @@ MEMORY_MAX_BYTES: Final = 256 * 1024 * 1024
 #: Headroom above the limit for values that Python passes to Lua. An allocation failure at that
 #: point can't be caught, and would terminate or freeze the process. Half of the headroom is for
 #: Lua's string table, which doubles when it grows.
-_RESERVE_BYTES: Final = 128 * 1024 * 1024
+_MEMORY_HEADROOM_BYTES: Final = 128 * 1024 * 1024
 #: The number of arguments passed to Lua at once; its stack holds fewer than 8000.
 _ARGS_PER_CALL_MAX: Final = 4000
-_NO_MEMORY: Final = CommandError(b"ERR not enough memory for scripts")
+_NO_MEMORY_ERROR: Final = CommandError(b"ERR not enough memory for scripts")
 
 
 @frozen
@@ -70,16 +70,16 @@ class Interpreter(LuaState):
         for_functions: bool,
     ) -> None:
         self._context, self._effects = context, context.keyspace.effects
-        self.state = self._running = running
-        self.encoder, self.has_functions = RESP2, for_functions
+        self.script_state = self._running = running
+        self.encoder, self.runs_library_functions = RESP2, for_functions
         #: The name of a script's source in Lua's error messages.
         self._source_name = b"user_function" if for_functions else b"user_script"
         proxy = weakref.proxy(self)
-        self._calls = calls(partial(Interpreter.has_room, proxy))
+        self._script_calls = calls(partial(Interpreter.has_memory_for, proxy))
         #: Command arguments that Lua passes in batches because there are too many for one call.
         self._batched_args: list[bytes | float] = []
         #: The functions that the current library has registered so far.
-        self._registered: dict[bytes, RegisteredFunction] = {}
+        self._registered_functions: dict[bytes, RegisteredFunction] = {}
         self._load_deadline_ns: int | None = None
         self._lua = LuaRuntime(
             encoding=None,
@@ -87,11 +87,11 @@ class Interpreter(LuaState):
             register_builtins=False,
             unpack_returned_tuples=True,
             attribute_filter=_deny_attribute_access,
-            max_memory=MEMORY_MAX_BYTES + _RESERVE_BYTES,
+            max_memory=MEMORY_MAX_BYTES + _MEMORY_HEADROOM_BYTES,
         )
-        self.caller = loop.script_caller(running, self._calls, proxy)
-        self.caller.serve(MEMORY_MAX_BYTES // 1024)
-        self._used_bytes = self._lua.get_memory_used
+        self.script_caller = loop.script_caller(running, self._script_calls, proxy)
+        self.script_caller.serve(MEMORY_MAX_BYTES // 1024)
+        self._get_memory_used = self._lua.get_memory_used
         major, minor, patch = (int(part) for part in REDIS_VERSION.split("."))
         native_call, native_serve = self._attach_native_functions()
         (
@@ -103,9 +103,9 @@ class Interpreter(LuaState):
             self._lua_run_with_added_args,
         ) = self._lua.execute(
             b"".join(map(lua_source, ("sandbox", "portability", "replies", "calls"))),
-            native_call or self._calls.call,
+            native_call or self._script_calls.call,
             partial(Interpreter._handle_sandbox_request, proxy),
-            running.serve_others_if_due,
+            running.serve_other_clients_if_slow,
             REDIS_VERSION.encode(),
             major << 16 | minor << 8 | patch,
             self._source_name,
@@ -122,7 +122,9 @@ class Interpreter(LuaState):
             b"local thread = coroutine.create(function() end) return thread, tostring(thread)"
         )
         address = int(thread_repr.rpartition(b" ")[2], 16)
-        if not self.caller.attach(lua51.__file__.encode(), address, b"native_call", b"serve"):
+        if not self.script_caller.attach(
+            lua51.__file__.encode(), address, b"native_call", b"serve"
+        ):
             return None, None
         found: tuple[object, object] = self._lua.execute(
             b"local call, start = native_call, serve native_call, serve = nil return call, start"
@@ -134,19 +136,19 @@ class Interpreter(LuaState):
         """The memory that Lua has allocated."""
         return int(self._lua.get_memory_used(total=True) or 0)
 
-    def has_room(self, size_bytes: int) -> bool:
+    def has_memory_for(self, size_bytes: int) -> bool:
         """Return whether Lua has room for `size_bytes`, collecting garbage if necessary."""
-        if self._used_bytes() + size_bytes > MEMORY_MAX_BYTES:
+        if self._get_memory_used() + size_bytes > MEMORY_MAX_BYTES:
             self._lua.gccollect()
-            return bool(self._used_bytes() + size_bytes <= MEMORY_MAX_BYTES)
+            return bool(self._get_memory_used() + size_bytes <= MEMORY_MAX_BYTES)
         return True
 
     # --- scripts -----------------------------------------------------------------------------
 
     def compile(self, text: bytes) -> int:
         """Compile a script and return its number, or raise CommandError with Lua's message."""
-        if not self.has_room(len(text)):
-            raise _NO_MEMORY
+        if not self.has_memory_for(len(text)):
+            raise _NO_MEMORY_ERROR
         try:
             loaded = self._lua_compile(text)
         except LuaError:
@@ -162,8 +164,8 @@ class Interpreter(LuaState):
     def run_chunk(self, chunk: object, protocol: int, args: list[bytes], keys: int) -> bytes:
         """Run a chunk with a request's keys and arguments. Raise CommandError if it fails."""
         args = args[3:]
-        if not self.has_room(sum(map(len, args))):
-            raise _NO_MEMORY
+        if not self.has_memory_for(sum(map(len, args))):
+            raise _NO_MEMORY_ERROR
         try:
             if len(args) <= _ARGS_PER_CALL_MAX:
                 ok, reply, line, is_counted = self._run(chunk, protocol, keys, *args)
@@ -177,9 +179,9 @@ class Interpreter(LuaState):
             return reply  # type: ignore[no-any-return]
         if ok:
             return bulk(reply)
-        raise self.as_error(reply, line, is_counted)
+        raise self.make_exception(reply, line, is_counted)
 
-    def as_error(self, text: bytes, line: int | None, is_counted: bool) -> CommandError:
+    def make_exception(self, text: bytes, line: int | None, is_counted: bool) -> CommandError:
         """Build the exception for an error that a script raised or returned."""
         if text.startswith(b"ERR not enough memory"):
             # Collect now, so that the next script doesn't have to pay for it.
@@ -191,16 +193,16 @@ class Interpreter(LuaState):
                 self._source_name,
                 line,
             )
-        failure = AlreadyCountedError(text) if is_counted else CommandError(text)
+        failure = CountedScriptCallError(text) if is_counted else CommandError(text)
         session = self._running.session
         # In a transaction, the error is nested in the reply and can't be mistaken for a redirect.
         if (
             session is not None
-            and MarksScriptErrors in session.features
-            and self._effects.depth == 1
+            and ScriptErrorMarkingFeature in session.features
+            and self._effects.nesting_depth == 1
         ):
             self._context.request_stats.count_error(failure)
-            return AlreadyCountedError(SCRIPT_ERROR_MARK + text)
+            return CountedScriptCallError(SCRIPT_ERROR_MARK + text)
         return failure
 
     def _handle_sandbox_request(
@@ -221,11 +223,11 @@ class Interpreter(LuaState):
             return None
         if request_name == b"call":
             held, self._batched_args = self._batched_args, []
-            return self._calls.call(*held)
+            return self._script_calls.call(*held)
         if request_name == b"may_send":
             return self._check_output_limit(int(args[0]))
         if request_name == b"acl_check_cmd":
-            return self._calls.acl_check_cmd(args)
+            return self._script_calls.acl_check_cmd(args)
         if request_name == b"sha1hex":
             return (
                 hashlib.sha1(_lua_value_to_bytes(args[0]), usedforsecurity=False)
@@ -238,14 +240,14 @@ class Interpreter(LuaState):
             code = patch_bytecode(_lua_value_to_bytes(args[0]))
             if code is None:
                 return False
-            return code if self.has_room(len(code)) else None
+            return code if self.has_memory_for(len(code)) else None
         if request_name == b"setresp":
             session = self._running.session
             if session is not None:
                 session.encoder = RESP3 if args[0] == 3 else RESP2
             return None
         if request_name == b"set_repl":
-            self._effects.audience = int(args[0])
+            self._effects.propagation_target = int(args[0])
             return None
         log = self._context.log
         log_function: Callable[[str], None] = (log.debug, log.verbose, log.notice, log.warning)[
@@ -268,17 +270,17 @@ class Interpreter(LuaState):
 
     def load_library(self, text: bytes, limit_ms: int | None) -> list[RegisteredFunction]:
         """Run a library's code and return the functions it registers, or raise CommandError."""
-        if not self.has_room(len(text)):
-            raise _NO_MEMORY
-        self._registered = {}
+        if not self.has_memory_for(len(text)):
+            raise _NO_MEMORY_ERROR
+        self._registered_functions = {}
         self._load_deadline_ns = None
         if limit_ms is not None:
-            self._load_deadline_ns = self._context.timer() + limit_ms * 1_000_000
+            self._load_deadline_ns = self._context.timer_ns() + limit_ms * 1_000_000
         try:
             error_message = self._load_library(text)
         except LuaError as failure:
             error_message = b"Error registering functions: ERR " + _lua_error_message(failure)
-        registered, self._registered = self._registered, {}
+        registered, self._registered_functions = self._registered_functions, {}
         if error_message is not None:
             kind = LoadTimeoutError if self._is_load_timed_out() else CommandError
             raise kind(b"ERR " + error_message)
@@ -286,7 +288,7 @@ class Interpreter(LuaState):
 
     def _is_load_timed_out(self) -> bool:
         deadline_ns = self._load_deadline_ns
-        return deadline_ns is not None and self._context.timer() > deadline_ns
+        return deadline_ns is not None and self._context.timer_ns() > deadline_ns
 
     def _register_function(
         self, name: bytes, callback: object, flags: bytes, description: bytes | None = None
@@ -294,9 +296,9 @@ class Interpreter(LuaState):
         """Handle redis.register_function. Return an error message, or None on success."""
         if not is_valid_name(name):
             return INVALID_NAME_ERROR.text.removeprefix(b"ERR ")
-        if name in self._registered:
+        if name in self._registered_functions:
             return b"Function already exists in the library"
-        self._registered[name] = RegisteredFunction(
+        self._registered_functions[name] = RegisteredFunction(
             name, callback, frozenset(flags.split()), description
         )
         return None

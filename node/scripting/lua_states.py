@@ -29,11 +29,11 @@ class LuaStateFactory:
         running: RunningScript,
         loop: Loop,
     ) -> None:
-        self.running = running
+        self.running_script = running
         self._context = context
         self.loop = loop
         self._script_call_dependencies = (context, gate, accounts, switches, memory, running)
-        self._calls: ScriptCalls | None = None
+        self._script_calls: ScriptCalls | None = None
 
     def make(self, *, for_functions: bool) -> "Interpreter":
         """Create a Lua state."""
@@ -43,14 +43,16 @@ class LuaStateFactory:
 
         calls = partial(ScriptCalls, *self._script_call_dependencies)
         return Interpreter(
-            self._context, self.running, self.loop, calls, for_functions=for_functions
+            self._context, self.running_script, self.loop, calls, for_functions=for_functions
         )
 
     @property
-    def calls(self) -> "ScriptCalls":
+    def script_calls(self) -> "ScriptCalls":
         """The command runner for functions that are written in Python."""
-        if self._calls is None:
+        if self._script_calls is None:
             from .calls import ScriptCalls
 
-            self._calls = ScriptCalls(*self._script_call_dependencies, lambda size_bytes: True)
-        return self._calls
+            self._script_calls = ScriptCalls(
+                *self._script_call_dependencies, lambda size_bytes: True
+            )
+        return self._script_calls

@@ -53,7 +53,7 @@ class DeclaredScriptFlags:
 
     flags: frozenset[bytes] | None
 
-    def rules(self, *, read_only: bool) -> ScriptPermissions:
+    def to_permissions(self, *, read_only: bool) -> ScriptPermissions:
         """Return the rules for the script's commands.
 
         `read_only` is true for *_READ_ONLY_KEY_SPEC commands.
@@ -67,7 +67,7 @@ class DeclaredScriptFlags:
             b"allow-cross-slot-keys" in flags,
         )
 
-    def command_flags(self, flags: Flag) -> Flag:
+    def adjust_command_flags(self, flags: Flag) -> Flag:
         """Adjust the flags of the invoking command according to the declared flags."""
         declared_flags = self.flags
         if declared_flags is None:
@@ -114,11 +114,11 @@ def check_script_can_start(
     why_unwritable = replication_rules.write_denied_error(session)
     if why_unwritable is not None:
         raise _READ_ONLY_REPLICA_ERROR if why_unwritable is READ_ONLY_REPLICA else why_unwritable
-    if b"allow-oom" not in flags and memory.is_exceeded:
+    if b"allow-oom" not in flags and memory.is_out_of_memory:
         raise _OOM_ERROR
 
 
-class ScriptCommandCache:
+class ScriptCommandVariants:
     """A cache of script-running commands whose flags are adjusted for a declaration."""
 
     def __init__(self) -> None:
@@ -126,7 +126,7 @@ class ScriptCommandCache:
 
     def get(self, command: Command, declaration: DeclaredScriptFlags) -> Command:
         """Return a variant of `command` with the declared flags, for the gate to check."""
-        flags = declaration.command_flags(command.flags)
+        flags = declaration.adjust_command_flags(command.flags)
         if flags == command.flags:
             return command
         cache_key = (command.full_name, flags)

@@ -37,28 +37,28 @@ class RunningScript(ScriptState):
         super().__init__(context, gate)
         self._process = process
         #: Callbacks that periodically receive the script's run time in milliseconds.
-        self.run_time_listeners: list[Callable[[int], None]] = []
+        self.elapsed_time_callbacks: list[Callable[[int], None]] = []
 
     def on_abnormal_end(self) -> None:
         """Leave the busy state, and discard the effects of an abandoned script."""
         if self.is_over_time_limit:
             self.is_over_time_limit = False
             self._gate.set_check(CheckStep.BUSY, None)
-        if self.is_abandoned:
+        if self.is_stopped_by_shutdown:
             self._context.keyspace.effects.take_batch()
 
     @property
     def elapsed_ms(self) -> int:
         """The script's run time, measured from the first check."""
-        self.started_ns = self.started_ns or self._context.timer()
-        return (self._context.timer() - self.started_ns) // 1_000_000
+        self.started_ns = self.started_ns or self._context.timer_ns()
+        return (self._context.timer_ns() - self.started_ns) // 1_000_000
 
     @property
     def busy_error(self) -> CommandError:
         """The error that other clients get after the threshold."""
         return BUSY_FUNCTION_ERROR if self.is_function else BUSY_SCRIPT
 
-    def serve_others_if_due(self) -> bool:
+    def serve_other_clients_if_slow(self) -> bool:
         """Serve other clients if the script is slow, and return whether it must stop.
 
         Lua calls this periodically.
@@ -67,7 +67,7 @@ class RunningScript(ScriptState):
         if session is None:
             return False
         try:
-            for listener in self.run_time_listeners:
+            for listener in self.elapsed_time_callbacks:
                 listener(self.elapsed_ms)
             threshold_ms = self._context.config.busy_reply_threshold
             if threshold_ms <= 0 or self.elapsed_ms < threshold_ms:
@@ -101,7 +101,7 @@ class RunningScript(ScriptState):
             raise self.busy_error
         self.must_stop = True
 
-    def abandon(self) -> None:
+    def abort_for_shutdown(self) -> None:
         """Stop the script for a shutdown; none of its changes may become visible."""
         if self.session is not None:
-            self.must_stop = self.is_abandoned = True
+            self.must_stop = self.is_stopped_by_shutdown = True

@@ -14,14 +14,14 @@ from ..dispatch.registry import Command
 from ..errors import NO_SCRIPT, CommandError
 from .functions import Functions
 from .lua_states import LuaStateFactory
-from .rules import DeclaredScriptFlags, ScriptCommandCache
+from .rules import DeclaredScriptFlags, ScriptCommandVariants
 from .shebang import parse_script_shebang
 
 if TYPE_CHECKING:
     from .interpreter import Interpreter
 
 #: The approximate memory overhead of a script, excluding its source.
-_OVERHEAD_BYTES = 120
+_SCRIPT_OVERHEAD_BYTES = 120
 #: Limits on the number of scripts from EVAL (as in Redis 7.4) and on their total source size. A
 #: compiled script uses up to ten times as much memory as its source.
 EVAL_SCRIPTS_MAX: Final = 500
@@ -33,11 +33,11 @@ class Script(CachedScript):
 
     def __init__(self, text: bytes, lua: "Interpreter") -> None:
         self.declaration, body = parse_script_shebang(text)
-        self.text, self.lua, self.number = text, lua, lua.compile(body)
+        self.text, self.lua, self.index_in_lua_state = text, lua, lua.compile(body)
         self.sha = hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
-        self.rules = self.declaration.rules(read_only=False)
-        self.read_only_rules = self.declaration.rules(read_only=True)
-        self.has_no_flags, self.is_used = self.declaration.flags is None, False
+        self.command_rules = self.declaration.to_permissions(read_only=False)
+        self.read_only_permissions = self.declaration.to_permissions(read_only=True)
+        self.has_no_flags, self.is_recently_used = self.declaration.flags is None, False
 
 
 class ScriptCache:
@@ -55,9 +55,9 @@ class ScriptCache:
         self._evictable_bytes = 0
         #: The number of evicted scripts.
         self.evicted_count = 0
-        self._script_commands = ScriptCommandCache()
+        self._command_variants = ScriptCommandVariants()
         #: The state of the currently running script or function.
-        self.running = lua_states.running
+        self.running_script = lua_states.running_script
 
     def __len__(self) -> int:
         return len(self._by_sha)
@@ -75,9 +75,9 @@ class ScriptCache:
         return 0 if self._interpreter is None else self._interpreter.memory_bytes
 
     @property
-    def size_bytes(self) -> int:
+    def source_bytes(self) -> int:
         """The memory that the scripts' sources use."""
-        return sum(len(script.text) + _OVERHEAD_BYTES for script in self._by_sha.values())
+        return sum(len(script.text) + _SCRIPT_OVERHEAD_BYTES for script in self._by_sha.values())
 
     def maybe_find(self, sha: bytes) -> Script | None:
         """Return the script with the given digest, ignoring case, or None."""
@@ -87,8 +87,10 @@ class ScriptCache:
         """Return a handler for EVAL or, if `takes_digests` is true, for EVALSHA."""
         command = EvalCommand()
         command.takes_digests = takes_digests
-        command.known = self._by_sha if takes_digests else self._by_source
-        command.find = self._find_for_evalsha if takes_digests else self._compile_for_eval
+        command.cached_scripts = self._by_sha if takes_digests else self._by_source
+        command.find_uncached_script = (
+            self._find_for_evalsha if takes_digests else self._compile_for_eval
+        )
         return command
 
     def _find_for_evalsha(self, sha: bytes) -> Script:
@@ -96,7 +98,7 @@ class ScriptCache:
         script = self.maybe_find(sha)
         if script is None:
             raise NO_SCRIPT
-        script.is_used = True
+        script.is_recently_used = True
         return script
 
     def _compile_for_eval(self, text: bytes) -> Script:
@@ -126,18 +128,18 @@ class ScriptCache:
     def _evict_one(self) -> None:
         """Evict the oldest script that wasn't used since the last time it was considered."""
         sha, script = self._evictable.popitem(last=False)
-        while script.is_used:
-            script.is_used = False
+        while script.is_recently_used:
+            script.is_recently_used = False
             self._evictable[sha] = script
             sha, script = self._evictable.popitem(last=False)
-        self.interpreter.delete_script(script.number)
+        self.interpreter.delete_script(script.index_in_lua_state)
         self._evictable_bytes -= len(script.text)
         del self._by_sha[sha], self._by_source[script.text]
         self.evicted_count += 1
 
     def clear(self) -> None:
         """Delete all scripts and the Lua state."""
-        if self.running.session is not None:
+        if self.running_script.session is not None:
             return
         self._by_sha.clear()
         self._by_source.clear()
@@ -147,15 +149,15 @@ class ScriptCache:
 
     # --- the gate ----------------------------------------------------------------------------
 
-    def with_declared_flags(self, command: Command, args: list[bytes]) -> Command:
+    def command_with_declared_flags(self, command: Command, args: list[bytes]) -> Command:
         """Return a variant of `command` with the flags that the requested script declares."""
         declaration = self._find_declared_flags(command.full_name, args)
-        return command if declaration is None else self._script_commands.get(command, declaration)
+        return command if declaration is None else self._command_variants.get(command, declaration)
 
     def _find_declared_flags(self, name: str, args: list[bytes]) -> DeclaredScriptFlags | None:
         if name in ("fcall", "fcall_ro"):
             function = self._functions.maybe_find(args[1])
-            return None if function is None else function.declaration
+            return None if function is None else function.declared_flags
         if name in ("evalsha", "evalsha_ro"):
             script = self.maybe_find(args[1])
         elif name in ("eval", "eval_ro"):
@@ -170,6 +172,8 @@ class ScriptCache:
             return None
 
 
-def with_declared_flags(command: Command, args: list[bytes], scripts: ScriptCache) -> Command:
+def command_with_declared_flags(
+    command: Command, args: list[bytes], scripts: ScriptCache
+) -> Command:
     """Return a variant of `command` with the flags that its script or function declares."""
-    return scripts.with_declared_flags(command, args)
+    return scripts.command_with_declared_flags(command, args)

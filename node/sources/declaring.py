@@ -53,18 +53,18 @@ class SourceFunction(Generic[P, T]):
                 f"{', '.join(known)}"
             )
         self.pattern = KeyPattern(text)
-        self.wait_ms = duration_to_ms(wait)
-        self.absent_ms = max(1, duration_to_ms(absent_ttl))
+        self.client_timeout_ms = duration_to_ms(wait)
+        self.not_found_ttl_ms = max(1, duration_to_ms(absent_ttl))
         self.is_async = iscoroutinefunction(function)
         self._function = function
         #: The writer function, if any.
-        self.write: Callable[..., object] | None = None
-        self.behind_ms = self.batch = self.confirm_ms = 0
+        self.writer_function: Callable[..., object] | None = None
+        self.write_delay_ms = self.batch = self.save_timeout_ms = 0
         self._writer_takes_version = False
-        self._ttl_ms = ttl_function(ttl)
+        self._ttl_ms_of = ttl_function(ttl)
         types = get_type_hints(function)
-        self._fields = [(name, types.get(name, str)) for name in names]
-        self._template = template
+        self._placeholder_types = [(name, types.get(name, str)) for name in names]
+        self._key_template = template
         update_wrapper(self, function)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -89,28 +89,28 @@ class SourceFunction(Generic[P, T]):
         """
 
         def declare(function: Callable[..., W]) -> Callable[..., W]:
-            self.write, self.batch = function, batch_size
-            self.confirm_ms = duration_to_ms(wait)
-            self.behind_ms = 0 if self.confirm_ms else duration_to_ms(behind)
+            self.writer_function, self.batch = function, batch_size
+            self.save_timeout_ms = duration_to_ms(wait)
+            self.write_delay_ms = 0 if self.save_timeout_ms else duration_to_ms(behind)
             self.is_async = self.is_async or iscoroutinefunction(function)
             self._writer_takes_version = "version" in signature(function).parameters
             return function
 
         return declare
 
-    def save(self, changes: Mapping[object, bytes | None], version: int) -> object:
+    def call_writer(self, changes: Mapping[object, bytes | None], version: int) -> object:
         """Call the writer."""
-        assert self.write is not None
+        assert self.writer_function is not None
         return (
-            self.write(changes, version=version)
+            self.writer_function(changes, version=version)
             if self._writer_takes_version
-            else self.write(changes)
+            else self.writer_function(changes)
         )
 
     def key_of(self, *args: P.args, **kwargs: P.kwargs) -> bytes:
         """Return the key for these arguments. Raise ValueError if it would be ambiguous."""
         arguments = signature(self._function).bind(*args, **kwargs).arguments
-        key = self._template.format(**arguments).encode()
+        key = self._key_template.format(**arguments).encode()
         if self.arguments_of(key) != arguments:
             raise ValueError(f"{self.__name__} has no key for {arguments}")
         return key
@@ -123,7 +123,7 @@ class SourceFunction(Generic[P, T]):
             # The type annotations are wrong. The worker will report that.
             return True
 
-    def writer_key_of(self, key: bytes) -> object:
+    def key_to_writer_arg(self, key: bytes) -> object:
         """Convert a key to the writer's argument. Raise ValueError if it can't match a row."""
         arguments = self.arguments_of(key)
         if arguments is None:
@@ -133,11 +133,11 @@ class SourceFunction(Generic[P, T]):
 
     def arguments_of(self, key: bytes) -> dict[str, object] | None:
         """Parse the arguments from a key, or return None if it can't match a row."""
-        parts = self.pattern.match_segments(key)
+        parts = self.pattern.match_wildcards(key)
         if parts is None:
             return None
         arguments: dict[str, object] = {}
-        for (name, kind), part in zip(self._fields, parts, strict=True):
+        for (name, kind), part in zip(self._placeholder_types, parts, strict=True):
             try:
                 text = part.decode()
                 value = kind(text)
@@ -149,9 +149,9 @@ class SourceFunction(Generic[P, T]):
             arguments[name] = value
         return arguments
 
-    def stored(self, result: object) -> tuple[bytes, int]:
+    def encode_with_ttl(self, result: object) -> tuple[bytes, int]:
         """Return a result encoded for storage, and its TTL in milliseconds."""
-        ttl_ms = max(1, self._ttl_ms(result))
+        ttl_ms = max(1, self._ttl_ms_of(result))
         if isinstance(result, bytes | bytearray | memoryview):
             return bytes(result), ttl_ms
         if isinstance(result, str | int | float) and not isinstance(result, bool):
@@ -189,8 +189,8 @@ def source(
     return declare
 
 
-def find(
+def find_source_for_key(
     sources: Sequence[SourceFunction[..., Any]], key: bytes
 ) -> SourceFunction[..., Any] | None:
     """Return the first source whose pattern matches a key, or None."""
-    return next((each for each in sources if each.pattern.match_segments(key)), None)
+    return next((each for each in sources if each.pattern.match_wildcards(key)), None)

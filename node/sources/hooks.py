@@ -31,54 +31,61 @@ class SourceHooks:
         self._gate = gate
         self._loads = loads
         self._read_through = reading
-        self._unsaved = unsaved
-        self._confirmations = confirming
-        self._hooked: set[str] = set()
+        self._write_behind_queue = unsaved
+        self._save_confirmations = confirming
+        self._hooked_command_names: set[str] = set()
         loads.on_sources_changed = self._install_hooks
 
     def _install_hooks(self) -> None:
         """Hook the commands affected by this node's sources."""
-        targets = self._unsaved.targets.values()
-        clients_wait = any(each.wait_ms for each in targets)
-        for command in self._gate.commands.values():
-            if targets and Trait.CHANGES_STRING in command.traits:
-                command.in_core = None
-            elif self._loads.sources and Trait.READS_THROUGH in command.traits:
-                command.in_core = command.in_core and command.spec.if_found
-            elif not (clients_wait and _runs_commands(command)):
+        targets = self._write_behind_queue.targets.values()
+        clients_wait = any(each.save_timeout_ms for each in targets)
+        for command in self._gate.commands_by_original_name.values():
+            if targets and Trait.WRITES_TO_SOURCE in command.traits:
+                command.core_implementation = None
+            elif self._loads.sources and Trait.LOADS_MISSING_FROM_SOURCE in command.traits:
+                command.core_implementation = (
+                    command.core_implementation and command.spec.cache_hit_fast_path
+                )
+            elif not (clients_wait and _may_run_other_commands(command)):
                 continue
-            if command.full_name not in self._hooked:
-                self._hooked.add(command.full_name)
-                command.function = self._with_hook(command)
+            if command.full_name not in self._hooked_command_names:
+                self._hooked_command_names.add(command.full_name)
+                command.function = self._make_hooked_handler(command)
         self._gate.on_tables_changed()
 
-    def _with_hook(self, command: Command) -> Callable[[Session, list[bytes]], bytes]:
-        function, unsaved = command.function, self._unsaved
-        needs_value = Trait.READS_THROUGH in command.traits
-        changes_string = Trait.CHANGES_STRING in command.traits
-        is_deleting, runs_commands = Trait.ALWAYS_DELETES in command.traits, _runs_commands(command)
+    def _make_hooked_handler(self, command: Command) -> Callable[[Session, list[bytes]], bytes]:
+        function, unsaved = command.function, self._write_behind_queue
+        needs_value = Trait.LOADS_MISSING_FROM_SOURCE in command.traits
+        changes_string = Trait.WRITES_TO_SOURCE in command.traits
+        is_deleting, runs_commands = (
+            Trait.ALWAYS_DELETES_SOURCE_ROW in command.traits,
+            _may_run_other_commands(command),
+        )
         # Skip read-only keys. If COPY wrote back its source, it could overwrite a newer row.
-        keys_of = compile_key_finder([each for each in command.spec.keys if "RO" not in each.flags])
+        keys_of = compile_key_finder(
+            [each for each in command.spec.key_specs if "RO" not in each.flags]
+        )
 
         def run(session: Session, args: list[bytes]) -> bytes:
             keys = unsaved.keys_to_save(session, keys_of(args)) if changes_string else []
-            wait_ms = unsaved.check(keys, is_deleting=is_deleting) if keys else 0
+            wait_ms = unsaved.validate_and_get_timeout(keys, is_deleting=is_deleting) if keys else 0
             if needs_value and self._read_through.park_if_loading(session, command, args):
                 return b""
             if runs_commands:
-                return self._confirmations.run_and_hold(function, session, args)
+                return self._save_confirmations.run_and_hold_reply(function, session, args)
             dirty = session.db.effects.dirty
             reply = function(session, args)
             if keys and (is_deleting or session.db.effects.dirty != dirty):
-                changes = unsaved.note(session, keys)
+                changes = unsaved.enqueue_changes(session, keys)
                 if wait_ms and changes:
-                    return self._confirmations.hold(session, changes, reply, wait_ms)
+                    return self._save_confirmations.hold_reply(session, changes, reply, wait_ms)
             return reply
 
         return run
 
 
-def _runs_commands(command: Command) -> bool:
+def _may_run_other_commands(command: Command) -> bool:
     """Return whether a command may run other commands, as any extension write command can."""
     is_extension = command.spec.group == "module"
-    return Trait.RUNS_COMMANDS in command.traits or (is_extension and command.is_write)
+    return Trait.RUNS_NESTED_COMMANDS in command.traits or (is_extension and command.is_write)

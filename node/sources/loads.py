@@ -25,7 +25,7 @@ from .patterns import KeyPattern, combine_patterns
 #: The timeout for a load. A worker that takes longer has probably lost track of the key.
 LOAD_TIMEOUT_MS: Final = 30_000
 #: Above this many leases and cached outcomes, new outcomes are cached for at most a second.
-_CACHED_OUTCOMES_MAX: Final = 20_000
+_CACHED_LOAD_FAILURES_MAX: Final = 20_000
 _SOURCES_MAX: Final = 1_000
 
 
@@ -35,13 +35,13 @@ class Source:
 
     pattern: KeyPattern
     #: How long clients wait for a value.
-    wait_ms: int
+    client_timeout_ms: int
     #: The keys not yet assigned to a worker, and their lease tokens.
     pending_keys: dict[bytes, bytes] = field(factory=dict)
     #: The number of keys that were assigned to workers, not found, and failed to load.
     load_count: int = 0
-    absent: int = 0
-    failed: int = 0
+    not_found_count: int = 0
+    failure_count: int = 0
 
 
 class SourceWorkerState(ClientFeature):
@@ -71,7 +71,7 @@ class SourceLoads:
         #: Connected workers.
         self._workers: dict[Session, SourceWorkerState] = {}
         #: Restores a missing key from its unsaved change, and returns whether there was one.
-        self.restore_unsaved: Callable[[Session, bytes], bool] = lambda *_: False
+        self.restore_unsaved_value: Callable[[Session, bytes], bool] = lambda *_: False
         #: Called when a source requires more command hooks, and before keys are assigned.
         self.on_sources_changed: Callable[[], None] = do_nothing
         self.before_assigning_keys: Callable[[], None] = do_nothing
@@ -90,14 +90,14 @@ class SourceLoads:
             )
             self.on_sources_changed()
         if wait_ms is not None:
-            source.wait_ms = wait_ms
+            source.client_timeout_ms = wait_ms
         return source
 
     def source_of(self, key: bytes) -> Source | None:
         """Return the first source whose pattern matches a key, or None."""
         if self._combined_pattern.fullmatch(key) is None:
             return None
-        return next(each for each in self.sources.values() if each.pattern.match_segments(key))
+        return next(each for each in self.sources.values() if each.pattern.match_wildcards(key))
 
     def count_workers(self, source: Source) -> int:
         """Return the number of connected workers that serve a source."""
@@ -105,13 +105,13 @@ class SourceLoads:
 
     # --- keys ------------------------------------------------------------------------------------
 
-    def want(self, source: Source, key: bytes) -> None:
+    def schedule_load(self, source: Source, key: bytes) -> None:
         """Schedule a load for a missing key, unless one is already in progress."""
         if self.is_loading(key):
             return
         lease_key = (0, key)
         token = b"%016x" % self._context.rng.getrandbits(64)
-        self._leases.take(None, lease_key, token, LOAD_TIMEOUT_MS)
+        self._leases.acquire(None, lease_key, token, LOAD_TIMEOUT_MS)
         source.pending_keys[key] = token
         for worker in self._idle_workers:
             if source in self._workers[worker].sources:
@@ -122,20 +122,20 @@ class SourceLoads:
         """Return whether a load of the key is in progress or scheduled."""
         return self._leases.find((0, key)) is not None
 
-    def cached_outcome(self, key: bytes) -> bytes | None:
+    def cached_no_value_reason(self, key: bytes) -> bytes | None:
         """Return the cached reason why the last load produced no value, if any. See `Lease`."""
-        return self._leases.outcome((0, key))
+        return self._leases.no_value_reason((0, key))
 
-    def settle(self, key: bytes, token: bytes, outcome: bytes, ttl_ms: int) -> bool:
+    def finish_without_value(self, key: bytes, token: bytes, outcome: bytes, ttl_ms: int) -> bool:
         """Record that a load produced no value. Return False if its lease is no longer valid."""
-        if len(self._leases) > _CACHED_OUTCOMES_MAX:
+        if len(self._leases) > _CACHED_LOAD_FAILURES_MAX:
             ttl_ms = min(ttl_ms, 1_000)
-        if not self._leases.settle((0, key), token, outcome, ttl_ms):
+        if not self._leases.cache_no_value_reason((0, key), token, outcome, ttl_ms):
             return False
         source = self.source_of(key)
         if source is not None:
-            source.failed += bool(outcome)
-            source.absent += not outcome
+            source.failure_count += bool(outcome)
+            source.not_found_count += not outcome
         return True
 
     # --- workers ---------------------------------------------------------------------------------
@@ -145,7 +145,7 @@ class SourceLoads:
     ) -> Collection[tuple[bytes, bytes]]:
         """Assign keys to a worker and return them with their lease tokens."""
         serving = self._workers[worker] = SourceWorkerState(sources, self._remove_worker)
-        worker.start(serving)
+        worker.start_feature(serving)
         self.before_assigning_keys()
         work: dict[bytes, bytes] = {}
         for source in sources:
@@ -153,8 +153,8 @@ class SourceLoads:
                 key = next(iter(source.pending_keys))
                 token, lease_key = source.pending_keys.pop(key), (0, key)
                 # The key may have been modified, or the load abandoned.
-                if self._leases.keep(lease_key, token, LOAD_TIMEOUT_MS):
-                    self._leases.take(worker, lease_key, token, LOAD_TIMEOUT_MS)
+                if self._leases.renew(lease_key, token, LOAD_TIMEOUT_MS):
+                    self._leases.acquire(worker, lease_key, token, LOAD_TIMEOUT_MS)
                     work[key] = token
                     source.load_count += 1
         return work.items()
@@ -181,14 +181,14 @@ class SourceLoads:
         """Rerun a parked request through all checks, counting it only once in the statistics."""
         wait = session.wait
         assert wait is not None
-        if wait.call is None and session.last_command is not None:
-            session.last_command.statistics.count_run(0, -1)
-        wait.call = None
+        if wait.waiting_request is None and session.last_command is not None:
+            session.last_command.statistics.record_calls(0, -1)
+        wait.waiting_request = None
         session.backlog.insert(0, args)
         self._clients.unpark(session, b"")
 
 
-def declare_client_source(loads: SourceLoads, text: bytes, wait_ms: int | None) -> Source:
+def declare_source_from_client(loads: SourceLoads, text: bytes, wait_ms: int | None) -> Source:
     """Return the source for a client-supplied pattern, declaring it if necessary."""
     try:
         return loads.declare(text.decode(), wait_ms)

@@ -19,10 +19,10 @@ class KeyPattern:
         if "" in others[:-1]:
             raise ValueError(f"{text!r}: put a separator between the parts")
         self.text = text
-        self.expression = re.escape(first.encode()) + b"".join(map(_wildcard_regex, others))
-        self._regex = re.compile(self.expression, re.DOTALL)
+        self.regex_source = re.escape(first.encode()) + b"".join(map(_wildcard_regex, others))
+        self._regex = re.compile(self.regex_source, re.DOTALL)
 
-    def match_segments(self, key: bytes) -> Sequence[bytes] | None:
+    def match_wildcards(self, key: bytes) -> Sequence[bytes] | None:
         """Return the segments matched by the wildcards, or None if the key doesn't match."""
         found = self._regex.fullmatch(key)
         return None if found is None else found.groups()
@@ -36,4 +36,4 @@ def _wildcard_regex(literal: str) -> bytes:
 
 def combine_patterns(patterns: Iterable[KeyPattern]) -> re.Pattern[bytes]:
     """Combine patterns into a single regex that quickly rejects unrelated keys."""
-    return re.compile(b"|".join(pattern.expression for pattern in patterns) or b"(?!)", re.DOTALL)
+    return re.compile(b"|".join(pattern.regex_source for pattern in patterns) or b"(?!)", re.DOTALL)

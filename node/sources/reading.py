@@ -26,7 +26,7 @@ from .loads import Source, SourceLoads, SourceWorkerState
 
 #: How many pipelined requests to scan for keys that can be loaded in the same batch.
 _LOOKAHEAD_REQUESTS_MAX: Final = 1_000
-_TRY_AGAIN: Final = RedirectError(b"TRYAGAIN the value is still being loaded")
+_STILL_LOADING_ERROR: Final = RedirectError(b"TRYAGAIN the value is still being loaded")
 
 
 @define(eq=False)
@@ -50,13 +50,13 @@ class ReadThrough:
         self._gate = gate
         self._loads = loads
         #: The clients waiting for each key, and their requests.
-        self._waiting: dict[bytes, dict[Session, list[bytes]]] = {}
+        self._waiting_clients_by_key: dict[bytes, dict[Session, list[bytes]]] = {}
         #: Newly parked clients, which may have more requests pipelined behind the parked one.
-        self._newly_parked: dict[Session, None] = {}
+        self._newly_parked_clients: dict[Session, None] = {}
         #: Returns the redirect to the primary for a client reading from a replica. Cluster only.
         self.redirect_to_primary: Callable[[Session, bytes], CommandError | None] = lambda *_: None
-        leases.on_end = self._on_end
-        loads.before_assigning_keys = self._look_ahead
+        leases.on_lease_end = self._on_lease_end
+        loads.before_assigning_keys = self._prefetch_pipelined_keys
 
     # --- missing keys ----------------------------------------------------------------------------
 
@@ -72,11 +72,11 @@ class ReadThrough:
         return {
             key: source
             for command, args in requests
-            if command.key_finder is not None and _needs_values(command, args)
+            if command.key_finder is not None and _needs_existing_key_values(command, args)
             for key in command.key_finder(args)
             if (source := self._loads.source_of(key)) is not None
             and not database.is_unexpired(key)
-            and not self._loads.restore_unsaved(session, key)
+            and not self._loads.restore_unsaved_value(session, key)
         }
 
     def park_if_loading(self, session: Session, command: Command, args: list[bytes]) -> bool:
@@ -94,9 +94,9 @@ class ReadThrough:
             return False
         awaited_keys: list[bytes] = []
         for key, source in missing.items():
-            outcome = self._loads.cached_outcome(key)
+            outcome = self._loads.cached_no_value_reason(key)
             if outcome is None:
-                self._loads.want(source, key)
+                self._loads.schedule_load(source, key)
                 awaited_keys.append(key)
             elif outcome:
                 raise handle_rejected_request(session, CommandError(outcome), command)
@@ -105,8 +105,10 @@ class ReadThrough:
         if getattr(session, "shortcut", None) is not None:
             # The core translated this HTTP request. An error makes Python redo it, and Python can
             # wait.
-            raise _TRY_AGAIN
-        self._park(session, command, args, awaited_keys, missing[awaited_keys[-1]].wait_ms)
+            raise _STILL_LOADING_ERROR
+        self._park(
+            session, command, args, awaited_keys, missing[awaited_keys[-1]].client_timeout_ms
+        )
         return True
 
     def _park(
@@ -117,63 +119,68 @@ class ReadThrough:
         awaited_keys: list[bytes],
         wait_ms: int,
     ) -> None:
-        reader = session.feature(_WaitingClientState)
+        reader = session.feature_state(_WaitingClientState)
         if reader is None:
             reader = _WaitingClientState()
-            session.start(reader)
+            session.start_feature(reader)
         now_ms = self._context.clock.now_ms
         if reader.request is not args:
             reader.request, reader.deadline_ms = args, now_ms + wait_ms
         elif reader.deadline_ms <= now_ms:
-            raise handle_rejected_request(session, _TRY_AGAIN, command)
-        served, key = self._gate.served, awaited_keys[-1]
+            raise handle_rejected_request(session, _STILL_LOADING_ERROR, command)
+        served, key = self._gate.served_slots, awaited_keys[-1]
         if served is not None and not served[key_slot(key)]:
             # The request will be routed again.
             session.asking = session.was_asking
         reader.missing_keys = awaited_keys
-        self._waiting.setdefault(key, {})[session] = args
-        self._newly_parked[session] = None
+        self._waiting_clients_by_key.setdefault(key, {})[session] = args
+        self._newly_parked_clients[session] = None
 
         def give_up() -> bytes:
-            failure = handle_rejected_request(session, _TRY_AGAIN, command)
+            failure = handle_rejected_request(session, _STILL_LOADING_ERROR, command)
             self._context.request_stats.count_error(failure)
             return failure.encoded()
 
         self._clients.park(
             session,
-            Wait("loading", reader.deadline_ms, give_up, lambda: self._leave(session, reader)),
+            Wait(
+                "loading",
+                reader.deadline_ms,
+                give_up,
+                lambda: self._remove_waiting_client(session, reader),
+            ),
         )
 
-    def _leave(self, session: Session, reader: _WaitingClientState) -> None:
-        self._newly_parked.pop(session, None)
+    def _remove_waiting_client(self, session: Session, reader: _WaitingClientState) -> None:
+        self._newly_parked_clients.pop(session, None)
         key = reader.missing_keys[-1]
-        waiting = self._waiting.get(key)
+        waiting = self._waiting_clients_by_key.get(key)
         if waiting is not None:
             waiting.pop(session, None)
             if not waiting:
-                del self._waiting[key]
+                del self._waiting_clients_by_key[key]
 
-    def _on_end(self, lease_key: DbKey) -> None:
+    def _on_lease_end(self, lease_key: DbKey) -> None:
         """Rerun the requests waiting for a key whose lease ended, unless they need other keys."""
         index, key = lease_key
-        waiting = {} if index else self._waiting.pop(key, {})
+        waiting = {} if index else self._waiting_clients_by_key.pop(key, {})
         for session, args in waiting.items():
             reader = session.features[_WaitingClientState]
             assert isinstance(reader, _WaitingClientState)
             missing = reader.missing_keys
             # Report errors immediately.
-            if not self._loads.cached_outcome(key):
+            if not self._loads.cached_no_value_reason(key):
                 while len(missing) > 1 and not self._loads.is_loading(missing[-1]):
                     missing.pop()
                 if self._loads.is_loading(missing[-1]):
-                    self._waiting.setdefault(missing[-1], {})[session] = args
+                    self._waiting_clients_by_key.setdefault(missing[-1], {})[session] = args
                     continue
             self._loads.rerun_request(session, args)
 
-    def _look_ahead(self) -> None:
+    def _prefetch_pipelined_keys(self) -> None:
         """Schedule loads for parked clients' pipelined requests, to batch them with the first."""
-        latest, self._newly_parked = self._newly_parked, {}
-        served = self._gate.served
+        latest, self._newly_parked_clients = self._newly_parked_clients, {}
+        served = self._gate.served_slots
         for session in latest:
             if session.queue is not None:
                 continue
@@ -181,16 +188,16 @@ class ReadThrough:
                 (command, args)
                 for args in session.backlog[:_LOOKAHEAD_REQUESTS_MAX]
                 if args
-                and (command := self._gate.find(args[0])) is not None
+                and (command := self._gate.find_command(args[0])) is not None
                 and command.min_args <= len(args) <= command.max_args
             ]
             for key, source in self._find_missing_keys(session, requests).items():
                 is_local = served is None or served[key_slot(key)]
-                if is_local and self._loads.cached_outcome(key) is None:
-                    self._loads.want(source, key)
+                if is_local and self._loads.cached_no_value_reason(key) is None:
+                    self._loads.schedule_load(source, key)
 
 
-def _needs_values(command: Command, args: Sequence[bytes]) -> bool:
+def _needs_existing_key_values(command: Command, args: Sequence[bytes]) -> bool:
     """Return whether a command needs the existing values of its keys."""
-    depends = command.spec.needs_value
-    return Trait.READS_THROUGH in command.traits and (depends is None or depends(args))
+    depends = command.spec.needs_existing_value
+    return Trait.LOADS_MISSING_FROM_SOURCE in command.traits and (depends is None or depends(args))

@@ -37,7 +37,7 @@ from ..dispatch.session import ClientKind, Session
 from ..errors import WRONG_TYPE, CommandError
 from .loads import SourceLoads
 from .patterns import KeyPattern, combine_patterns
-from .write_through import WILL_RETRY_SUFFIX, SaveConfirmations
+from .write_through import WILL_RETRY_ERROR_SUFFIX, SaveConfirmations
 
 _UNSAVED_CHANGES_MAX: Final = 1_000_000
 _QUEUE_FULL_ERROR: Final = CommandError(
@@ -70,7 +70,7 @@ class WriteBehindTarget:
     #: Returns whether a matching key can correspond to a row. Writes to other keys are rejected.
     can_map_to_row: Callable[[bytes], bool] = _accept_every_key
     #: How long clients wait for their changes to be saved, or 0 if they don't wait.
-    wait_ms: int = 0
+    save_timeout_ms: int = 0
 
 
 @cache
@@ -92,15 +92,15 @@ class WriteBehindQueue:
         self._confirmations = confirmations
         self.targets: dict[str, WriteBehindTarget] = {}
         self._combined_pattern = combine_patterns(())
-        self._reader = hiredis.Reader()
+        self._reply_parser = hiredis.Reader()
         #: The approximate number of queued changes.
-        self._count = 0
+        self._queued_change_count = 0
         #: The reason why the database rejected a change, by key.
         self._rejection_reasons: dict[bytes, bytes] = {}
         #: The last change's version, and the mark that identifies changes made on this node.
         self._version, self._node_mark = 0, b""
         #: Keys for which a worker holds another node's change, and whether they changed since.
-        self._changed_since_inherited: dict[bytes, bool] = {}
+        self._inherited_key_was_changed: dict[bytes, bool] = {}
         #: The slots with changes, longest-waiting first, and the time of the next scan for queues
         #: inherited from other nodes.
         self._slots_with_changes: dict[int, None] = {}
@@ -117,18 +117,18 @@ class WriteBehindQueue:
         With `wait_ms`, clients that modify these keys wait until the change is saved.
         """
         target = self.targets.get(text)
-        needs_hooks = target is None or bool(wait_ms and not target.wait_ms)
+        needs_hooks = target is None or bool(wait_ms and not target.save_timeout_ms)
         if target is None:
             if not self.targets:
                 _queue_keys_by_slot()
                 self._node_mark = b"%08x" % self._context.rng.getrandbits(32)
-                self._loads.restore_unsaved = self._restore_unsaved
+                self._loads.restore_unsaved_value = self._restore_unsaved_value
             target = self.targets[text] = WriteBehindTarget(KeyPattern(text), can_map_to_row)
             self._combined_pattern = combine_patterns(
                 each.pattern for each in self.targets.values()
             )
         if wait_ms is not None:
-            target.wait_ms = wait_ms
+            target.save_timeout_ms = wait_ms
         if needs_hooks:
             self._loads.on_sources_changed()
         return target
@@ -136,18 +136,18 @@ class WriteBehindQueue:
     def keys_to_save(self, session: Session, keys: Iterable[bytes]) -> list[bytes]:
         """Return the keys that must be written to a database when this client changes them."""
         found = [key for key in keys if self._combined_pattern.fullmatch(key) is not None]
-        return found if found and _is_local_primary_client(session) else []
+        return found if found and _is_regular_client(session) else []
 
-    def check(self, keys: list[bytes], *, is_deleting: bool) -> int:
+    def validate_and_get_timeout(self, keys: list[bytes], *, is_deleting: bool) -> int:
         """Reject changes that can never be saved, and return how long the client should wait.
 
         Keys that don't require a database write are removed from `keys`.
         """
         wait_ms = 0
         for key in [*keys]:
-            targets = [each for each in self.targets.values() if each.pattern.match_segments(key)]
+            targets = [each for each in self.targets.values() if each.pattern.match_wildcards(key)]
             if any(each.can_map_to_row(key) for each in targets):
-                wait_ms = max(wait_ms, *(each.wait_ms for each in targets))
+                wait_ms = max(wait_ms, *(each.save_timeout_ms for each in targets))
             elif is_deleting:
                 keys.remove(key)
             else:
@@ -155,17 +155,19 @@ class WriteBehindQueue:
                     b"ERR no row can have the key '%b': the source of %b doesn't accept it"
                     % (key, targets[0].pattern.text.encode())
                 )
-        if self._count >= _UNSAVED_CHANGES_MAX:
+        if self._queued_change_count >= _UNSAVED_CHANGES_MAX:
             raise _QUEUE_FULL_ERROR
         return wait_ms
 
     # --- the queue -------------------------------------------------------------------------------
 
-    def note(self, session: Session, keys: Iterable[bytes]) -> dict[bytes, bytes]:
+    def enqueue_changes(self, session: Session, keys: Iterable[bytes]) -> dict[bytes, bytes]:
         """Queue changed keys and return the payload for each."""
-        return {key: each for key in keys if (each := self._note(session, key)) is not None}
+        return {
+            key: each for key in keys if (each := self._enqueue_change(session, key)) is not None
+        }
 
-    def _note(self, session: Session, key: bytes) -> bytes | None:
+    def _enqueue_change(self, session: Session, key: bytes) -> bytes | None:
         """Queue a key's current value and return its payload."""
         value = session.db.lookup_no_touch(key)
         if not isinstance(value, bytes | bytearray | None):
@@ -176,19 +178,21 @@ class WriteBehindQueue:
         now_ms = self._context.clock.now_ms
         payload = b"" if value is None else b"=" + value
         # LT keeps the time of the first change, but cancels the retry delay of a rejected one.
-        self._count += self._run_and_propagate(session, b"ZADD", queue, b"LT", b"%d" % now_ms, key)
+        self._queued_change_count += self._run_and_propagate(
+            session, b"ZADD", queue, b"LT", b"%d" % now_ms, key
+        )
         # Clock skew within a shard is smaller than a failover takes, so versions keep increasing.
         self._version = max(self._version + 1, now_ms * 1000)
         entry = b"%016d%b%b" % (self._version, self._node_mark, payload)
         self._run_and_propagate(session, b"HSET", values, key, entry)
-        if key in self._changed_since_inherited:
-            self._changed_since_inherited[key] = True
+        if key in self._inherited_key_was_changed:
+            self._inherited_key_was_changed[key] = True
         self._confirmations.wake_workers(key)
         return payload
 
     def _run_command(self, session: Session, *args: bytes) -> Any:
         """Run a command on a queue."""
-        function = self._gate.commands[args[0]].function
+        function = self._gate.commands_by_original_name[args[0]].function
         try:
             reply = function(session, [*args])
         except CommandError as failure:
@@ -196,11 +200,11 @@ class WriteBehindQueue:
                 raise
             # A client stored another type under this name, which would block all writes.
             session.db.delete(args[1])
-            session.db.changed(args[1], "g", b"del")
+            session.db.record_change(args[1], "g", b"del")
             self._context.keyspace.effects.propagate_before(0, (b"DEL", args[1]))
             reply = function(session, [*args])
-        self._reader.feed(reply)
-        return self._reader.gets()
+        self._reply_parser.feed(reply)
+        return self._reply_parser.gets()
 
     def _run_and_propagate(self, session: Session, *args: bytes) -> int:
         """Run a command that modifies a queue, and propagate it to replicas and the AOF."""
@@ -213,16 +217,16 @@ class WriteBehindQueue:
         entry = self._run_command(session, b"HGET", _queue_keys_by_slot()[key_slot(key)][1], key)
         return None if entry is None else bytes(entry[_MARK_END:])
 
-    def _restore_unsaved(self, session: Session, key: bytes) -> bool:
+    def _restore_unsaved_value(self, session: Session, key: bytes) -> bool:
         """Return whether a missing key has an unsaved change, restoring any value it has."""
-        if self._combined_pattern.fullmatch(key) is None or not _is_local_primary_client(session):
+        if self._combined_pattern.fullmatch(key) is None or not _is_regular_client(session):
             return False
         payload = self._unsaved_payload(session, key)
         if payload:
             expire_at_ms = self._context.clock.now_ms + _RESTORED_VALUE_TTL_MS
             session.db.set(key, payload[1:])
             session.db.expire_at(key, expire_at_ms)
-            session.db.changed(key, "$", b"loaded")
+            session.db.record_change(key, "$", b"loaded")
             args = (b"SET", key, payload[1:], b"PXAT", b"%d" % expire_at_ms)
             self._context.keyspace.effects.propagate_before(0, args)
         return payload is not None
@@ -235,54 +239,54 @@ class WriteBehindQueue:
         """Return a version, and up to `count` keys and payloads at least `age_ms` old."""
         latest = b"%d" % (self._context.clock.now_ms - age_ms)
         found: list[tuple[bytes, bytes]] = []
-        for slot, queue, values in self._queues(session.db):
+        for slot, queue, values in self._non_empty_queues(session.db):
             keys = self._run_command(session, b"ZRANGEBYSCORE", queue, b"-inf", latest)
-            keys = [key for key in keys if pattern.match_segments(key)][: count - len(found)]
+            keys = [key for key in keys if pattern.match_wildcards(key)][: count - len(found)]
             entries = self._run_command(session, b"HMGET", values, *keys) if keys else ()
             for key, entry in zip(keys, entries, strict=True):
                 if entry is not None and (
-                    not found or _node_mark_of(entry) == _node_mark_of(found[0][1])
+                    not found or _origin_node_tag_of(entry) == _origin_node_tag_of(found[0][1])
                 ):
                     found.append((key, entry))
-                    self._changed_since_inherited.pop(key, None)
-                    if _node_mark_of(entry) != self._node_mark:
-                        self._changed_since_inherited[key] = False
+                    self._inherited_key_was_changed.pop(key, None)
+                    if _origin_node_tag_of(entry) != self._node_mark:
+                        self._inherited_key_was_changed[key] = False
                     self._slots_with_changes[slot] = self._slots_with_changes.pop(slot)
             if len(found) == count:
                 break
-        version = max((_version_of(entry) for _, entry in found), default=0)
+        version = max((_change_version_of(entry) for _, entry in found), default=0)
         return version, [(key, entry[_MARK_END:]) for key, entry in found]
 
-    def _queues(self, database: Database) -> Iterator[tuple[int, bytes, bytes]]:
+    def _non_empty_queues(self, database: Database) -> Iterator[tuple[int, bytes, bytes]]:
         """Yield this node's slots that have unsaved changes, with their queue keys."""
-        served = self._gate.served
+        served = self._gate.served_slots
         if database.is_replica:
             return
         self._scan_for_inherited_queues(database)
         for slot in [*self._slots_with_changes]:
             queue, values = _queue_keys_by_slot()[slot]
-            if (served is None or served[slot]) and database.holds(queue):
+            if (served is None or served[slot]) and database.contains_even_if_expired(queue):
                 yield slot, queue, values
             else:
                 del self._slots_with_changes[slot]
 
     def _scan_for_inherited_queues(self, database: Database) -> None:
         """Periodically scan for queues inherited through a failover or slot migration."""
-        now_ms = self._context.clock.steady_ms
+        now_ms = self._context.clock.unfrozen_now_ms
         if now_ms >= self._next_scan_at_ms:
             self._next_scan_at_ms = now_ms + _QUEUE_SCAN_INTERVAL_MS
-            self._count = 0
+            self._queued_change_count = 0
             for slot, (queue, _) in enumerate(_queue_keys_by_slot()):
-                if database.holds(queue):
+                if database.contains_even_if_expired(queue):
                     self._slots_with_changes.setdefault(slot)
                     value = database.lookup_no_touch(queue)
-                    self._count += value.size if isinstance(value, ZSetValue) else 0
+                    self._queued_change_count += value.size if isinstance(value, ZSetValue) else 0
 
-    def saved(self, session: Session, changes: Iterable[tuple[bytes, bytes, int]]) -> None:
+    def mark_saved(self, session: Session, changes: Iterable[tuple[bytes, bytes, int]]) -> None:
         """Dequeue saved changes and set the given TTLs on their keys."""
         database = session.db
         for key, payload, ttl_ms in changes:
-            if self._changed_since_inherited.pop(key, False):
+            if self._inherited_key_was_changed.pop(key, False):
                 # Even if the new value is equal, the database may have rejected the old version.
                 continue
             is_last = self._unsaved_payload(session, key) == payload
@@ -298,13 +302,13 @@ class WriteBehindQueue:
         """Remove a change from its queue and return whether it was there."""
         queue, values = _queue_keys_by_slot()[key_slot(key)]
         self._rejection_reasons.pop(key, None)
-        self._changed_since_inherited.pop(key, None)
+        self._inherited_key_was_changed.pop(key, None)
         self._run_and_propagate(session, b"HDEL", values, key)
         was_there = self._run_and_propagate(session, b"ZREM", queue, key)
-        self._count = max(0, self._count - was_there)
+        self._queued_change_count = max(0, self._queued_change_count - was_there)
         return was_there
 
-    def postpone(
+    def postpone_rejected(
         self, session: Session, keys: Iterable[bytes], pause_ms: int, reason: bytes
     ) -> None:
         """Delay the next attempt to save changes that the database rejected."""
@@ -319,7 +323,7 @@ class WriteBehindQueue:
             ):
                 self._rejection_reasons[key] = reason
             self._confirmations.fail_waiting_clients(
-                key, b"the database rejected the change: " + reason + WILL_RETRY_SUFFIX
+                key, b"the database rejected the change: " + reason + WILL_RETRY_ERROR_SUFFIX
             )
 
     # --- for operators ----------------------------------------------------------------------------
@@ -329,7 +333,7 @@ class WriteBehindQueue:
     ) -> Iterator[tuple[bytes, bytes, bytes]]:
         """Yield the key, value and reason for up to `count` rejected changes."""
         after = b"(%d" % self._context.clock.now_ms
-        for _, queue, _ in self._queues(session.db):
+        for _, queue, _ in self._non_empty_queues(session.db):
             keys = self._run_command(session, b"ZRANGEBYSCORE", queue, after, b"+inf")[:count]
             for key in keys:
                 yield (
@@ -349,13 +353,13 @@ class WriteBehindQueue:
             discarded += self._dequeue(session, key)
         return discarded
 
-    def figures(self) -> Sequence[tuple[str, int]]:
+    def stats(self) -> Sequence[tuple[str, int]]:
         """Return the number of unsaved changes, and how many of them were rejected."""
         if not self.targets:
             return ()
         database, now_ms = self._context.keyspace.database(0), self._context.clock.now_ms
         total = due = 0
-        for _, name, _ in self._queues(database):
+        for _, name, _ in self._non_empty_queues(database):
             queue = database.lookup_no_touch(name)
             if isinstance(queue, ZSetValue):
                 total += queue.size
@@ -363,13 +367,13 @@ class WriteBehindQueue:
         return ("source_unsaved_changes", total), ("source_refused_changes", total - due)
 
 
-def _version_of(entry: bytes) -> int:
+def _change_version_of(entry: bytes) -> int:
     """Return a change's version, or 0 if a client wrote something else to the queue."""
     digits = entry[:_VERSION_END]
     return int(digits) if digits.isdigit() else 0
 
 
-def _node_mark_of(entry: bytes) -> bytes:
+def _origin_node_tag_of(entry: bytes) -> bytes:
     return entry[_VERSION_END:_MARK_END]
 
 
@@ -383,12 +387,12 @@ def _count_not_postponed(now_ms: int, queue: ZSetValue) -> int:
     return bisect_right(range(queue.size), now_ms, key=time_of)
 
 
-def unsaved_counts(unsaved: WriteBehindQueue) -> Sequence[tuple[str, int]]:
+def write_behind_info_fields(unsaved: WriteBehindQueue) -> Sequence[tuple[str, int]]:
     """Return the INFO stats fields for a node that writes changes to a database."""
-    return unsaved.figures()
+    return unsaved.stats()
 
 
-def _is_local_primary_client(session: Session) -> bool:
+def _is_regular_client(session: Session) -> bool:
     """Return whether a command comes from a local client, not from replication or a file."""
     return (
         bool(session.id)

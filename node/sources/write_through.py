@@ -17,9 +17,9 @@ from ..errors import CommandError
 from .loads import SourceLoads
 from .patterns import KeyPattern
 
-WILL_RETRY_SUFFIX: Final = b". The node keeps the change and will retry"
+WILL_RETRY_ERROR_SUFFIX: Final = b". The node keeps the change and will retry"
 _SAVE_TIMEOUT_ERROR: Final = CommandError(
-    b"SAVEFAILED the database has not confirmed it yet" + WILL_RETRY_SUFFIX
+    b"SAVEFAILED the database has not confirmed it yet" + WILL_RETRY_ERROR_SUFFIX
 )
 
 CommandHandler = Callable[[Session, list[bytes]], bytes]
@@ -30,7 +30,7 @@ class _PendingChanges(ClientFeature):
     """The changes made so far by a client's running transaction or script."""
 
     changes: dict[bytes, bytes] = field(factory=dict)
-    wait_ms: int = 0
+    save_timeout_ms: int = 0
 
 
 @define(eq=False)
@@ -38,8 +38,8 @@ class _HeldReply:
     """A reply that is held until these keys are saved."""
 
     session: Session
-    text: bytes
-    keys: set[bytes]
+    reply: bytes
+    unsaved_keys: set[bytes]
 
 
 class SaveConfirmations:
@@ -56,17 +56,19 @@ class SaveConfirmations:
 
     # --- clients ---------------------------------------------------------------------------------
 
-    def run_and_hold(self, function: CommandHandler, session: Session, args: list[bytes]) -> bytes:
+    def run_and_hold_reply(
+        self, function: CommandHandler, session: Session, args: list[bytes]
+    ) -> bytes:
         """Run a transaction, script or similar, holding its reply until its changes are saved."""
         try:
             reply = function(session, args)
         finally:
             pending = session.features.pop(_PendingChanges, None) if session.may_block else None
         if isinstance(pending, _PendingChanges) and session.wait is None:
-            return self.hold(session, pending.changes, reply, pending.wait_ms)
+            return self.hold_reply(session, pending.changes, reply, pending.save_timeout_ms)
         return reply
 
-    def hold(
+    def hold_reply(
         self, session: Session, changes: Mapping[bytes, bytes], reply: bytes, wait_ms: int
     ) -> bytes:
         """Hold a reply until the changes are saved, or send an error after `wait_ms`."""
@@ -74,21 +76,21 @@ class SaveConfirmations:
             pending = session.features.setdefault(_PendingChanges, _PendingChanges())
             assert isinstance(pending, _PendingChanges)
             pending.changes.update(changes)
-            pending.wait_ms = max(pending.wait_ms, wait_ms)
+            pending.save_timeout_ms = max(pending.save_timeout_ms, wait_ms)
             return reply
         held = _HeldReply(session, reply, {*changes})
         for key, payload in changes.items():
             self._held_replies.setdefault(key, {})[held] = payload
         until_ms = self._context.clock.now_ms + wait_ms
-        wait = Wait("saving", until_ms, self._on_timeout, lambda: self._release(held))
+        wait = Wait("saving", until_ms, self._on_timeout, lambda: self._remove_held_reply(held))
         return self._clients.park(session, wait)
 
     def _on_timeout(self) -> bytes:
         self._context.request_stats.count_error(_SAVE_TIMEOUT_ERROR)
         return _SAVE_TIMEOUT_ERROR.encoded()
 
-    def _release(self, held: _HeldReply) -> None:
-        for key in held.keys:
+    def _remove_held_reply(self, held: _HeldReply) -> None:
+        for key in held.unsaved_keys:
             replies = self._held_replies[key]
             del replies[held]
             if not replies:
@@ -103,10 +105,10 @@ class SaveConfirmations:
         while waiting and not is_last and replies[waiting[-1]] != payload:
             waiting.pop()
         for held in waiting:
-            if len(held.keys) == 1:
-                self._clients.unpark(held.session, held.text)
+            if len(held.unsaved_keys) == 1:
+                self._clients.unpark(held.session, held.reply)
             else:
-                held.keys.remove(key)
+                held.unsaved_keys.remove(key)
                 del replies[held]
         if not replies:
             self._held_replies.pop(key, None)
@@ -124,14 +126,14 @@ class SaveConfirmations:
         """Park a worker until a client changes a key that matches the pattern."""
         self._idle_workers[worker] = pattern, args
         empty = worker.encoder.null_array
-        wait = Wait("serving", until_ms, lambda: empty, lambda: self._leave(worker))
+        wait = Wait("serving", until_ms, lambda: empty, lambda: self._remove_idle_worker(worker))
         return self._clients.park(worker, wait)
 
-    def _leave(self, worker: Session) -> None:
+    def _remove_idle_worker(self, worker: Session) -> None:
         self._idle_workers.pop(worker, None)
 
     def wake_workers(self, key: bytes) -> None:
         """Rerun the requests of workers that are waiting for changes to this key."""
         for worker, (pattern, args) in [*self._idle_workers.items()]:
-            if pattern.match_segments(key):
+            if pattern.match_wildcards(key):
                 self._loads.rerun_request(worker, args)

@@ -8,7 +8,7 @@ from typing import Final
 
 #: Large strings are processed in chunks of about this size.
 CHUNK_BYTES: Final = 64 * 1024
-_BLOCK_BYTES: Final = 1024 * 1024
+_MMAP_BLOCK_BYTES: Final = 1024 * 1024
 
 
 def join_chunks(chunks: Iterable[bytes]) -> bytes:
@@ -39,7 +39,7 @@ class ChunkQueue:
 
     def append(self, data: bytes) -> None:
         self._tail += data
-        if len(self._tail) >= _BLOCK_BYTES:
+        if len(self._tail) >= _MMAP_BLOCK_BYTES:
             block = mmap(-1, len(self._tail))
             block.write(self._tail)
             self._blocks.append(block)

@@ -18,18 +18,18 @@ class FieldExpiry:
     def __init__(self, at_ms: dict[bytes, int] | None = None) -> None:
         self.expire_at_ms_by_field: dict[bytes, int] = {} if at_ms is None else dict(at_ms)
         self._heap: list[tuple[int, bytes]] = []
-        self._rebuild()
+        self._rebuild_heap()
 
-    def _rebuild(self) -> None:
+    def _rebuild_heap(self) -> None:
         self._heap = [(at_ms, field) for field, at_ms in self.expire_at_ms_by_field.items()]
         heapify(self._heap)
 
-    def expire_at(self, field: bytes, at_ms: int) -> None:
+    def set_expire_at(self, field: bytes, at_ms: int) -> None:
         """Set the expiry time of a field."""
         self.expire_at_ms_by_field[field] = at_ms
         heappush(self._heap, (at_ms, field))
         if len(self._heap) > 2 * len(self.expire_at_ms_by_field) + 16:
-            self._rebuild()
+            self._rebuild_heap()
 
     def remove_ttl(self, field: bytes) -> bool:
         """Remove a field's TTL. Return False if it didn't have one."""
@@ -45,7 +45,7 @@ class FieldExpiry:
             heappop(heap)
         return None
 
-    def take_dead(self, now_ms: int, limit: int) -> list[bytes]:
+    def pop_expired_fields(self, now_ms: int, limit: int) -> list[bytes]:
         """Return up to `limit` fields that have expired by `now_ms`, and remove their TTLs."""
         expired: list[bytes] = []
         while len(expired) < limit:

@@ -3,7 +3,7 @@
 from typing import Final
 
 #: Clear the table at this size, since so many distinct names are probably data.
-_TABLE_SIZE: Final = 8192
+_INTERNED_NAMES_MAX: Final = 8192
 _INTERNED_NAME_MAX_BYTES: Final = 40
 
 _interned_names: dict[bytes, bytes] = {}
@@ -19,7 +19,7 @@ def intern_field_name(name: bytes) -> bytes:
     if known is not None:
         return known
     if len(name) <= _INTERNED_NAME_MAX_BYTES:
-        if len(_interned_names) >= _TABLE_SIZE:
+        if len(_interned_names) >= _INTERNED_NAMES_MAX:
             _interned_names.clear()
         _interned_names[name] = name
     return name

@@ -26,10 +26,10 @@ from functools import lru_cache
 Matcher = Callable[[bytes], bool]
 
 # One element of a segment: the bytes that it matches, in ascending order.
-_Element = bytes
-_Segment = tuple[_Element, ...]
+_AllowedBytes = bytes
+_StarFreeSegment = tuple[_AllowedBytes, ...]
 
-_ANY_BYTE: _Element = bytes(range(256))
+_ANY_BYTE: _AllowedBytes = bytes(range(256))
 _STAR = 0x2A
 _QUESTION_MARK = 0x3F
 _OPEN_BRACKET = 0x5B
@@ -40,7 +40,7 @@ _DASH = 0x2D
 #: Patterns with more stars match nothing; a final star doesn't count.
 _STARS_MAX = 1000
 #: A parsed pattern that never matches.
-_NEVER_MATCHES: list[_Segment] = [(b"",)]
+_NEVER_MATCHES: list[_StarFreeSegment] = [(b"",)]
 
 # Longer patterns are neither cached nor compiled: compiling would cost more than it saves.
 _LONGEST_COMPILED_PATTERN = 2048
@@ -59,33 +59,33 @@ def matches_everything(pattern: bytes) -> bool:
 def compile_glob(pattern: bytes, ignore_case: bool = False) -> Matcher:
     """Compile a pattern to a predicate, which is faster for matching many strings."""
     if len(pattern) > _LONGEST_COMPILED_PATTERN:
-        segments = _parse(pattern, ignore_case)
+        segments = _split_at_stars(pattern, ignore_case)
         return lambda text: _match_segments(segments, text)
-    return _compile_short(bytes(pattern), ignore_case)
+    return _compile_short_pattern(bytes(pattern), ignore_case)
 
 
 @lru_cache(maxsize=512)
-def _compile_short(pattern: bytes, ignore_case: bool) -> Matcher:
-    segments = _parse(pattern, ignore_case)
+def _compile_short_pattern(pattern: bytes, ignore_case: bool) -> Matcher:
+    segments = _split_at_stars(pattern, ignore_case)
     if len(segments) == 1:
-        return _exact_matcher(segments[0])
+        return _starless_matcher(segments[0])
     first, *middle, last = segments
     if not any(segments):
         return bool  # The pattern is all stars, so any non-empty string matches.
     if not middle and _is_literal(first) and _is_literal(last):
-        return _literal_ends_matcher(b"".join(first), b"".join(last))
+        return _prefix_suffix_matcher(b"".join(first), b"".join(last))
     return _general_matcher(first, middle, last)
 
 
-def _exact_matcher(segment: _Segment) -> Matcher:
+def _starless_matcher(segment: _StarFreeSegment) -> Matcher:
     if _is_literal(segment):
         literal = b"".join(segment)
         return lambda text: text == literal
-    full_match = _regular_expression(segment).fullmatch
+    full_match = _compile_segment_regex(segment).fullmatch
     return lambda text: full_match(text) is not None
 
 
-def _literal_ends_matcher(prefix: bytes, suffix: bytes) -> Matcher:
+def _prefix_suffix_matcher(prefix: bytes, suffix: bytes) -> Matcher:
     if not suffix:
         return lambda text: text.startswith(prefix)
     if not prefix:
@@ -94,11 +94,13 @@ def _literal_ends_matcher(prefix: bytes, suffix: bytes) -> Matcher:
     return lambda text: len(text) >= shortest and text.startswith(prefix) and text.endswith(suffix)
 
 
-def _general_matcher(first: _Segment, middle: list[_Segment], last: _Segment) -> Matcher:
+def _general_matcher(
+    first: _StarFreeSegment, middle: list[_StarFreeSegment], last: _StarFreeSegment
+) -> Matcher:
     shortest = len(first) + sum(map(len, middle)) + len(last)
     first_length, last_length = len(first), len(last)
-    starts = _regular_expression(first).match
-    ends = _regular_expression(last).match
+    starts = _compile_segment_regex(first).match
+    ends = _compile_segment_regex(last).match
     finders = [_make_segment_finder(segment) for segment in middle]
 
     def matcher(text: bytes) -> bool:
@@ -115,7 +117,7 @@ def _general_matcher(first: _Segment, middle: list[_Segment], last: _Segment) ->
     return matcher
 
 
-def _make_segment_finder(segment: _Segment) -> Callable[[bytes, int, int], int]:
+def _make_segment_finder(segment: _StarFreeSegment) -> Callable[[bytes, int, int], int]:
     """Build a search function that returns the end of the leftmost match, or -1."""
     length = len(segment)
     if _is_literal(segment):
@@ -126,7 +128,7 @@ def _make_segment_finder(segment: _Segment) -> Callable[[bytes, int, int], int]:
             return position if position < 0 else position + length
 
         return find_literal
-    search = _regular_expression(segment).search
+    search = _compile_segment_regex(segment).search
 
     def find_expression(text: bytes, start: int, end: int) -> int:
         found = search(text, start, end)
@@ -135,16 +137,16 @@ def _make_segment_finder(segment: _Segment) -> Callable[[bytes, int, int], int]:
     return find_expression
 
 
-def _is_literal(segment: _Segment) -> bool:
+def _is_literal(segment: _StarFreeSegment) -> bool:
     return all(len(element) == 1 for element in segment)
 
 
-def _regular_expression(segment: _Segment) -> re.Pattern[bytes]:
+def _compile_segment_regex(segment: _StarFreeSegment) -> re.Pattern[bytes]:
     """Compile a segment to a fixed-length regular expression, which can't backtrack."""
-    return re.compile(b"".join(map(_element_expression, segment)), re.DOTALL)
+    return re.compile(b"".join(map(_allowed_bytes_regex, segment)), re.DOTALL)
 
 
-def _element_expression(element: _Element) -> bytes:
+def _allowed_bytes_regex(element: _AllowedBytes) -> bytes:
     if element == _ANY_BYTE:
         return b"."
     if not element:
@@ -154,7 +156,7 @@ def _element_expression(element: _Element) -> bytes:
     return b"[" + b"".join(b"\\x%02x" % byte for byte in element) + b"]"
 
 
-def _match_segments(segments: list[_Segment], text: bytes) -> bool:
+def _match_segments(segments: list[_StarFreeSegment], text: bytes) -> bool:
     """Match without compiling: find the leftmost match of each segment in turn."""
     if len(segments) == 1:
         return len(text) == len(segments[0]) and _matches_at(segments[0], text, 0)
@@ -174,17 +176,17 @@ def _match_segments(segments: list[_Segment], text: bytes) -> bool:
     return True
 
 
-def _matches_at(segment: _Segment, text: bytes, position: int) -> bool:
+def _matches_at(segment: _StarFreeSegment, text: bytes, position: int) -> bool:
     return all(
         byte in element
         for byte, element in zip(text[position : position + len(segment)], segment, strict=True)
     )
 
 
-def _parse(pattern: bytes, ignore_case: bool) -> list[_Segment]:
+def _split_at_stars(pattern: bytes, ignore_case: bool) -> list[_StarFreeSegment]:
     """Split a pattern at its stars; adjacent stars count as one."""
-    segments: list[_Segment] = []
-    elements: list[_Element] = []
+    segments: list[_StarFreeSegment] = []
+    elements: list[_AllowedBytes] = []
     index = 0
     while index < len(pattern):
         byte = pattern[index]
@@ -196,19 +198,21 @@ def _parse(pattern: bytes, ignore_case: bool) -> list[_Segment]:
         elif byte == _QUESTION_MARK:
             elements.append(_ANY_BYTE)
         elif byte == _OPEN_BRACKET:
-            element, index = _parse_class(pattern, index + 1, ignore_case)
+            element, index = _parse_character_class(pattern, index + 1, ignore_case)
             elements.append(element)
         else:
             if byte == _BACKSLASH and index + 1 < len(pattern):
                 index += 1
-            elements.append(_literal_element(pattern[index], ignore_case))
+            elements.append(_allowed_bytes_for_literal(pattern[index], ignore_case))
         index += 1
     segments.append(tuple(elements))
     inner_stars = len(segments) - 1 if elements else len(segments) - 2
     return segments if inner_stars <= _STARS_MAX else _NEVER_MATCHES
 
 
-def _parse_class(pattern: bytes, index: int, ignore_case: bool) -> tuple[_Element, int]:
+def _parse_character_class(
+    pattern: bytes, index: int, ignore_case: bool
+) -> tuple[_AllowedBytes, int]:
     """Parse a character class after its `[`, and return its bytes and its end index."""
     size = len(pattern)
     negated = pattern[index : index + 1] == b"^"
@@ -226,7 +230,7 @@ def _parse_class(pattern: bytes, index: int, ignore_case: bool) -> tuple[_Elemen
             accepted.update(_bytes_in_range(byte, pattern[index + 2], ignore_case))
             index += 2
         else:
-            accepted.update(_literal_element(byte, ignore_case))
+            accepted.update(_allowed_bytes_for_literal(byte, ignore_case))
         index += 1
     else:
         index -= 1
@@ -236,7 +240,7 @@ def _parse_class(pattern: bytes, index: int, ignore_case: bool) -> tuple[_Elemen
 
 
 @lru_cache(maxsize=512)
-def _literal_element(byte: int, ignore_case: bool) -> _Element:
+def _allowed_bytes_for_literal(byte: int, ignore_case: bool) -> _AllowedBytes:
     element = bytes((byte,))
     if ignore_case and element.isalpha():
         return element.upper() + element.lower()
@@ -244,15 +248,15 @@ def _literal_element(byte: int, ignore_case: bool) -> _Element:
 
 
 def _bytes_in_range(start: int, end: int, ignore_case: bool) -> set[int]:
-    low, high = sorted((_signed(start), _signed(end)))
+    low, high = sorted((_to_signed_byte(start), _to_signed_byte(end)))
     if ignore_case:
         # Like Redis, lowercase the bounds after sorting them, so [Z-a] becomes z-a, which is empty.
         low, high = _lower(low), _lower(high)
-        return {byte for byte in range(256) if low <= _lower(_signed(byte)) <= high}
-    return {byte for byte in range(256) if low <= _signed(byte) <= high}
+        return {byte for byte in range(256) if low <= _lower(_to_signed_byte(byte)) <= high}
+    return {byte for byte in range(256) if low <= _to_signed_byte(byte) <= high}
 
 
-def _signed(byte: int) -> int:
+def _to_signed_byte(byte: int) -> int:
     return byte - 256 if byte > 127 else byte
 
 

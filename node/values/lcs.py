@@ -46,12 +46,12 @@ class CommonSubsequence:
     def length(self) -> int:
         return len(self.text)
 
-    def matches_of_length(self, minimum: int) -> list[Match]:
+    def matches_with_min_length(self, minimum: int) -> list[Match]:
         """Return the matches that satisfy MINMATCHLEN. Zero or less accepts all matches."""
         return [match for match in self.matches if match.length >= minimum]
 
 
-def fits_memory(left_size: int, right_size: int, proto_max_bulk_len: int) -> bool:
+def table_fits_memory_limit(left_size: int, right_size: int, proto_max_bulk_len: int) -> bool:
     """Return whether Redis would allocate the table for strings of these sizes."""
     return (left_size + 1) * (right_size + 1) * _TABLE_CELL_BYTES <= proto_max_bulk_len
 

@@ -16,7 +16,13 @@ _INTEGER_MAX_CHARS: Final = 20
 _ASCII_NINE: Final = 0x39
 #: Shorter strings that aren't integers have two bytes of overhead.
 _SHORT_STRING_LIMIT: Final = 64
-_INTEGER_LIMITS: Final = ((1 << 12, 3), (1 << 15, 4), (1 << 23, 5), (1 << 31, 6), (1 << 63, 10))
+_INTEGER_ENTRY_SIZES: Final = (
+    (1 << 12, 3),
+    (1 << 15, 4),
+    (1 << 23, 5),
+    (1 << 31, 6),
+    (1 << 63, 10),
+)
 
 #: A decoded element. Integers are only converted to strings on request.
 Element = bytes | int
@@ -36,7 +42,7 @@ def integer_entry_size(value: int) -> int:
     """Return the encoded size of an integer."""
     if 0 <= value <= 127:
         return 2
-    for limit, size in _INTEGER_LIMITS:
+    for limit, size in _INTEGER_ENTRY_SIZES:
         if -limit <= value < limit:
             return size
     return entry_size(b"%d" % value)

@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 #: A bytes object is a 33-byte header plus its contents, rounded up to a multiple of 16.
 _BYTES_HEADER: Final = 33
 _BYTEARRAY_HEADER: Final = 57
-_ALLOCATION_STEP: Final = 16
+_ALLOCATION_ALIGNMENT: Final = 16
 #: The size of a dict entry: its index, hash, two pointers, and share of the dict's free space.
 DICT_ENTRY_BYTES: Final = 48
 #: The size of a TTL: another dict entry and an integer.
@@ -26,7 +26,7 @@ class SupportsEstimateBytes(Protocol):
 
 def bytes_object_size(length: int) -> int:
     """Return the memory used by a bytes object of this length."""
-    return -(-(_BYTES_HEADER + length) // _ALLOCATION_STEP) * _ALLOCATION_STEP
+    return -(-(_BYTES_HEADER + length) // _ALLOCATION_ALIGNMENT) * _ALLOCATION_ALIGNMENT
 
 
 def value_size(value: Any, samples: int = DEFAULT_SAMPLE_COUNT) -> int:

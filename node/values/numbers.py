@@ -57,23 +57,23 @@ _HEX_FLOAT = re.compile(
     re.DOTALL,
 )
 _INFINITE_FLOAT = re.compile(rb"([+-]?)inf(?:inity)?", re.IGNORECASE)
-_C_UNSIGNED = re.compile(rb"[ \t\n\v\f\r]*+([+-]?)([0-9]++)", re.DOTALL)
+_STRTOULL_PATTERN = re.compile(rb"[ \t\n\v\f\r]*+([+-]?)([0-9]++)", re.DOTALL)
 
 _MANTISSA_BITS = 64
 _LOWEST_EXPONENT = -16445
 _HIGHEST_EXPONENT = 16320
 _EXACT_LONG_DOUBLE_MAX_DIGITS = 19
 _LONG_DOUBLE_MAX_CHARS = 5 * 1024 - 1
-_FRACTION_DIGITS = 17
-_FRACTION_SCALE = 10**_FRACTION_DIGITS
+_FORMATTED_DECIMALS_MAX = 17
+_FORMATTED_DECIMALS_SCALE = 10**_FORMATTED_DECIMALS_MAX
 
 # Outside these powers of ten, a decimal is out of range regardless of its digits.
 _HIGHEST_DECIMAL_EXPONENT = 4940
 _LOWEST_DECIMAL_EXPONENT = -4960
 
 # Python refuses to convert more than 4300 digits at once, because that takes quadratic time.
-_CHUNK_DIGITS = 4000
-_CHUNK_SCALE = 10**_CHUNK_DIGITS
+_INT_CONVERSION_CHUNK_DIGITS = 4000
+_INT_CONVERSION_CHUNK_SCALE = 10**_INT_CONVERSION_CHUNK_DIGITS
 
 
 def parse_integer(data: bytes) -> int | None:
@@ -102,7 +102,7 @@ def parse_unsigned(data: bytes) -> int | None:
     value = parse_integer(data)
     if value is not None:
         return value if value >= 0 else None
-    matched = _C_UNSIGNED.fullmatch(data)
+    matched = _STRTOULL_PATTERN.fullmatch(data)
     if matched is None:
         return None
     digits = matched[2].lstrip(b"0") or b"0"
@@ -172,14 +172,14 @@ def format_double_17g(value: float) -> bytes:
 
 def format_double_for_listpack(value: float) -> bytes:
     """Format a double as Redis 7.0 does in listpacks."""
-    if _is_plain_integer(value):
+    if _is_formatted_as_integer(value):
         return b"%d" % int(value)
     return b"%.17g" % value
 
 
 def format_double_shortest(value: float) -> bytes:
     """Format a double as Redis 7.2 and later do."""
-    if _is_plain_integer(value):
+    if _is_formatted_as_integer(value):
         return b"%d" % int(value)
     text = repr(value)
     if not math.isfinite(value) or value == 0.0:
@@ -195,14 +195,14 @@ def format_double_shortest(value: float) -> bytes:
     return (sign + _format_fixed_or_scientific(stripped, exponent)).encode()
 
 
-def format_double_passed(value: float) -> bytes:
+def format_script_number_arg(value: float) -> bytes:
     """Format a number that a script passes to a command."""
     if value != value:
         return b"-nan" if math.copysign(1, value) < 0 else b"nan"
     return format_double_shortest(value) if value else b"0"
 
 
-def _is_plain_integer(value: float) -> bool:
+def _is_formatted_as_integer(value: float) -> bool:
     """Return whether Redis formats the value as an integer. Zeros are handled separately."""
     return -(2.0**62) <= value <= 2.0**62 and value == int(value) and value != 0.0
 
@@ -279,14 +279,14 @@ def add_long_doubles(left: LongDouble, right: LongDouble) -> LongDouble | None:
     )
     if total == 0:
         return LONG_DOUBLE_ZERO
-    return _round(total < 0, abs(total), 1, exponent)
+    return _round_to_long_double(total < 0, abs(total), 1, exponent)
 
 
-def negated(value: LongDouble) -> LongDouble:
+def negate_long_double(value: LongDouble) -> LongDouble:
     return LongDouble(-value.mantissa, value.exponent, value.is_infinite)
 
 
-def is_less(left: LongDouble, right: LongDouble) -> bool:
+def is_long_double_less(left: LongDouble, right: LongDouble) -> bool:
     if left.is_infinite or right.is_infinite:
         return _infinity_sign(left) < _infinity_sign(right)
     exponent = min(left.exponent, right.exponent)
@@ -306,13 +306,13 @@ def format_long_double(value: LongDouble) -> bytes:
     negative = value.mantissa < 0
     if value.is_infinite:
         return b"-inf" if negative else b"inf"
-    scaled = abs(value.mantissa) * _FRACTION_SCALE
+    scaled = abs(value.mantissa) * _FORMATTED_DECIMALS_SCALE
     if value.exponent >= 0:
         scaled <<= value.exponent
     else:
         scaled = _divide_round_half_even(scaled, 1 << -value.exponent)
-    whole, fraction = divmod(scaled, _FRACTION_SCALE)
-    text = _decimal_digits(whole)
+    whole, fraction = divmod(scaled, _FORMATTED_DECIMALS_SCALE)
+    text = _format_huge_integer(whole)
     if fraction:
         text += b"." + (b"%017d" % fraction).rstrip(b"0")
     return b"-" + text if negative and scaled else text
@@ -336,21 +336,23 @@ def _from_decimal(negative: bool, digits: bytes, exponent: int) -> LongDouble | 
     if not _LOWEST_DECIMAL_EXPONENT < magnitude < _HIGHEST_DECIMAL_EXPONENT:
         return None
     mantissa = 0
-    for start in range(0, len(digits), _CHUNK_DIGITS):
-        chunk = digits[start : start + _CHUNK_DIGITS]
+    for start in range(0, len(digits), _INT_CONVERSION_CHUNK_DIGITS):
+        chunk = digits[start : start + _INT_CONVERSION_CHUNK_DIGITS]
         mantissa = mantissa * 10 ** len(chunk) + int(chunk)
     if exponent >= 0:
-        return _round(negative, mantissa * 10**exponent, 1, 0)
-    return _round(negative, mantissa, 10**-exponent, 0)
+        return _round_to_long_double(negative, mantissa * 10**exponent, 1, 0)
+    return _round_to_long_double(negative, mantissa, 10**-exponent, 0)
 
 
 def _from_binary_parts(negative: bool, mantissa: int, exponent: int) -> LongDouble | None:
     if mantissa == 0:
         return LONG_DOUBLE_ZERO
-    return _round(negative, mantissa, 1, exponent)
+    return _round_to_long_double(negative, mantissa, 1, exponent)
 
 
-def _round(negative: bool, numerator: int, denominator: int, exponent: int) -> LongDouble | None:
+def _round_to_long_double(
+    negative: bool, numerator: int, denominator: int, exponent: int
+) -> LongDouble | None:
     """Round numerator / denominator * 2**exponent. Return None on overflow or underflow."""
     # After dropping this many bits, the quotient has 64 or 65 bits; in the latter case, drop
     # another.
@@ -379,8 +381,8 @@ def _divide_round_half_even(numerator: int, denominator: int) -> int:
     return quotient
 
 
-def _decimal_digits(value: int) -> bytes:
-    if value < _CHUNK_SCALE:
+def _format_huge_integer(value: int) -> bytes:
+    if value < _INT_CONVERSION_CHUNK_SCALE:
         return b"%d" % value
-    high, low = divmod(value, _CHUNK_SCALE)
+    high, low = divmod(value, _INT_CONVERSION_CHUNK_SCALE)
     return b"%d%04000d" % (high, low)

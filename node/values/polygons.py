@@ -33,30 +33,30 @@ class PolygonEdges:
     def __init__(self, corners: Sequence[Position]) -> None:
         # Skip horizontal edges, which are never counted as east of a position.
         edges = sorted(
-            _edge(*start, *end)
+            _make_edge(*start, *end)
             for start, end in pairwise([corners[-1], *corners])
             if start[1] != end[1]
         )
-        self._groups = [
+        self._edge_groups = [
             edges[first : first + _EDGES_PER_GROUP]
             for first in range(0, len(edges), _EDGES_PER_GROUP)
         ]
         self.count = len(edges)
 
-    def enclosed(self, positions: Sequence[Position]) -> bytearray:
+    def inside_flags(self, positions: Sequence[Position]) -> bytearray:
         """Return one byte per position: 1 if it's inside the polygon, otherwise 0."""
         are_inside = bytearray(len(positions))
         by_latitude = sorted(range(len(positions)), key=lambda index: positions[index][1])
         for first in range(0, len(positions), POSITIONS_PER_BAND):
             band = by_latitude[first : first + POSITIONS_PER_BAND]
-            for edges in self._groups:
+            for edges in self._edge_groups:
                 parities = _crossing_parities([positions[index] for index in band], edges)
                 for index, parity in zip(band, parities, strict=True):
                     are_inside[index] ^= parity
         return are_inside
 
 
-def _edge(x: float, y: float, next_x: float, next_y: float) -> _Edge:
+def _make_edge(x: float, y: float, next_x: float, next_y: float) -> _Edge:
     width, height = next_x - x, next_y - y
     slope = max(-_SLOPE_MAXIMUM, min(_SLOPE_MAXIMUM, width / height))
     return slope, min(y, next_y), max(y, next_y), x, y, width, height

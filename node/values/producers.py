@@ -16,10 +16,10 @@ IDMP_DURATION_MAX_S: Final = 86_400
 IDMP_DEFAULT_MAXSIZE: Final = 100
 IDMP_MAXSIZE_MAX: Final = 10_000
 #: The number of streams and producers that are checked per tick.
-_CHECKED_PER_TICK: Final = 1000
+_EXPIRY_CHECKS_PER_TICK: Final = 1000
 #: The memory overhead of a producer and of a name, excluding the strings themselves.
-_PRODUCER_BYTES: Final = 280
-_NAME_BYTES: Final = 130
+_PRODUCER_OVERHEAD_BYTES: Final = 280
+_IDEMPOTENT_ID_OVERHEAD_BYTES: Final = 130
 
 
 class IdempotentProducers:
@@ -29,16 +29,16 @@ class IdempotentProducers:
         "__weakref__",
         "added_count",
         "duplicate_count",
-        "duration_s",
         "entries_by_producer",
-        "names_max",
+        "ids_per_producer_max",
+        "retention_s",
         "used_bytes",
     )
 
     def __init__(self, duration_s: int, names_max: int) -> None:
         #: How long names are kept, and the maximum number of names per producer.
-        self.duration_s = duration_s
-        self.names_max = names_max
+        self.retention_s = duration_s
+        self.ids_per_producer_max = names_max
         #: Producer -> name -> ID, the oldest first.
         self.entries_by_producer: dict[bytes, dict[bytes, StreamId]] = {}
         #: The total number of names added, and of duplicate requests.
@@ -57,45 +57,49 @@ class IdempotentProducers:
         names = self.entries_by_producer.get(producer)
         if names is None:
             return
-        oldest_ms = now_ms - self.duration_s * 1000
+        oldest_ms = now_ms - self.retention_s * 1000
         while (
             names and (first := next(iter(names))) and split_stream_id(names[first])[0] < oldest_ms
         ):
             self._remove_oldest(names)
         if not names:
             del self.entries_by_producer[producer]
-            self.used_bytes -= _PRODUCER_BYTES + len(producer)
+            self.used_bytes -= _PRODUCER_OVERHEAD_BYTES + len(producer)
 
     def _remove_oldest(self, names: dict[bytes, StreamId]) -> None:
         name = next(iter(names))
         del names[name]
-        self.used_bytes -= _NAME_BYTES + len(name)
+        self.used_bytes -= _IDEMPOTENT_ID_OVERHEAD_BYTES + len(name)
 
     def store_entry(self, producer: bytes, name: bytes, entry_id: StreamId) -> None:
         """Store a name, regardless of the limits."""
         if producer not in self.entries_by_producer:
             self.entries_by_producer[producer] = {}
-            self.used_bytes += _PRODUCER_BYTES + len(producer)
+            self.used_bytes += _PRODUCER_OVERHEAD_BYTES + len(producer)
         if name not in self.entries_by_producer[producer]:
-            self.used_bytes += _NAME_BYTES + len(name)
+            self.used_bytes += _IDEMPOTENT_ID_OVERHEAD_BYTES + len(name)
         self.entries_by_producer[producer][name] = entry_id
 
     def add(self, producer: bytes, name: bytes, entry_id: StreamId) -> None:
         """Record a new entry, dropping the oldest name if the producer has too many."""
         self.store_entry(producer, name, entry_id)
         self.added_count += 1
-        if len(names := self.entries_by_producer[producer]) > self.names_max:
+        if len(names := self.entries_by_producer[producer]) > self.ids_per_producer_max:
             self._remove_oldest(names)
 
-    def known_entry(self, args: list[bytes], idmp_index: int, first: int, now_ms: int) -> StreamId:
-        """Return the existing ID for a repeated XADD, or 0. See `note` for the arguments."""
+    def find_duplicate_entry_id(
+        self, args: list[bytes], idmp_index: int, first: int, now_ms: int
+    ) -> StreamId:
+        """Return the existing ID for a repeated XADD, or 0. See `record_xadd` for the arguments."""
         known_id = self.maybe_find(
             args[idmp_index + 1], _idempotent_id_of(args, idmp_index, first), now_ms
         )
         self.duplicate_count += known_id is not None
         return known_id or 0
 
-    def note(self, args: list[bytes], idmp_index: int, first: int, entry_id: StreamId) -> bytes:
+    def record_xadd(
+        self, args: list[bytes], idmp_index: int, first: int, entry_id: StreamId
+    ) -> bytes:
         """Record the entry that an XADD added, and return its name.
 
         `idmp_index` is the index of IDMP or IDMPAUTO, and `first` is the index of the first field.
@@ -106,20 +110,20 @@ class IdempotentProducers:
 
     def configure(self, duration_s: int | None, names_max: int | None) -> None:
         """Set the limits. Changing them discards all stored names."""
-        limits = duration_s or self.duration_s, names_max or self.names_max
-        if limits != (self.duration_s, self.names_max):
-            self.duration_s, self.names_max = limits
+        limits = duration_s or self.retention_s, names_max or self.ids_per_producer_max
+        if limits != (self.retention_s, self.ids_per_producer_max):
+            self.retention_s, self.ids_per_producer_max = limits
             self.entries_by_producer.clear()
             self.used_bytes = 0
 
     @property
-    def name_count(self) -> int:
+    def idempotent_id_count(self) -> int:
         """The number of stored names."""
         return sum(map(len, self.entries_by_producer.values()))
 
     def copy(self) -> "IdempotentProducers":
         """Return an independent copy."""
-        other = IdempotentProducers(self.duration_s, self.names_max)
+        other = IdempotentProducers(self.retention_s, self.ids_per_producer_max)
         other.entries_by_producer = {
             producer: dict(names) for producer, names in self.entries_by_producer.items()
         }
@@ -133,15 +137,15 @@ class ProducerExpiryCycle:
 
     def __init__(self, streams: Iterable[IdempotentProducers]) -> None:
         self._streams = streams
-        self._unchecked: Iterator[tuple[IdempotentProducers, bytes]] = iter(())
+        self._unchecked_producers: Iterator[tuple[IdempotentProducers, bytes]] = iter(())
 
     def run(self, now_ms: int) -> None:
         """Check the next batch of producers."""
-        batch = [*islice(self._unchecked, _CHECKED_PER_TICK)]
+        batch = [*islice(self._unchecked_producers, _EXPIRY_CHECKS_PER_TICK)]
         for stream, producer in batch:
             stream.remove_expired(producer, now_ms)
-        if len(batch) < _CHECKED_PER_TICK:
-            self._unchecked = self._all_producers()
+        if len(batch) < _EXPIRY_CHECKS_PER_TICK:
+            self._unchecked_producers = self._all_producers()
 
     def _all_producers(self) -> Iterator[tuple[IdempotentProducers, bytes]]:
         for stream in [*self._streams]:
@@ -159,7 +163,7 @@ def _idempotent_id_of(args: list[bytes], idmp_index: int, first_field_index: int
     return blake2b(fields, digest_size=16).digest()
 
 
-def default_producers(limits: Any) -> IdempotentProducers:
+def new_default_producers(limits: Any) -> IdempotentProducers:
     """Return empty `IdempotentProducers` with the node's `stream-idmp-*` settings."""
     return IdempotentProducers(limits.stream_idmp_duration, limits.stream_idmp_maxsize)
 
@@ -168,6 +172,6 @@ def producers_of(stream: Any) -> IdempotentProducers:
     """Return a stream's `IdempotentProducers`, creating it on first use."""
     producers: IdempotentProducers | None = stream.producers
     if producers is None:
-        producers = default_producers(stream.limits)
-        stream.adopt_producers(producers)
+        producers = new_default_producers(stream.limits)
+        stream.set_idempotent_producers(producers)
     return producers

@@ -27,17 +27,17 @@ LINEAR_PICK_MAX_SIZE: Final = 256
 #: Shrink the index if buckets have fewer members than this on average.
 _MIN_AVERAGE_BUCKET_SIZE: Final = 8
 #: Tolerance that keeps a few changes from dropping the index of a small collection.
-_TOLERATED_CHANGES: Final = 64
+_INDEX_DROP_MIN_CHANGES: Final = 64
 
 
 class ScanIndex:
     """The members of a collection by hash. Its owner must report all additions and removals."""
 
-    __slots__ = ("_buckets", "_largest_bucket_size", "_shift", "changes", "count")
+    __slots__ = ("_buckets", "_largest_bucket_size", "_shift", "changes_since_lookup", "count")
 
     def __init__(self, members: Collection[bytes]) -> None:
         #: Additions and removals since the last lookup.
-        self.changes = 0
+        self.changes_since_lookup = 0
         self._build(members, len(members))
 
     def _build(self, members: Iterable[bytes], count: int) -> None:
@@ -60,20 +60,20 @@ class ScanIndex:
         bucket.append(member)
         self._largest_bucket_size = max(self._largest_bucket_size, len(bucket))
         self.count += 1
-        self.changes += 1
+        self.changes_since_lookup += 1
         if self.count > len(self._buckets) * (_BUCKET_SIZE * 3):
             self._build(list(self), self.count)
 
     def remove(self, member: bytes) -> None:
         self._buckets[crc32(member) >> self._shift].remove(member)
-        self.changes += 1
+        self.changes_since_lookup += 1
         self.count -= 1
         if self.count < len(self._buckets) * _MIN_AVERAGE_BUCKET_SIZE and len(self._buckets) > 1:
             self._build(list(self), self.count)
 
-    def window(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
+    def members_from_cursor(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
         """Return the next cursor, and `count` members (or slightly more) starting at `cursor`."""
-        self.changes = 0
+        self.changes_since_lookup = 0
         found: list[bytes] = []
         shift = self._shift
         buckets = self._buckets
@@ -94,9 +94,9 @@ class ScanIndex:
                 return next_cursor, found
         return 0, found
 
-    def pick(self, rng: RandomGenerator) -> bytes:
+    def random_member(self, rng: RandomGenerator) -> bytes:
         """Return a uniformly random member. The index must not be empty."""
-        self.changes = 0
+        self.changes_since_lookup = 0
         while True:
             bucket = self._buckets[rng.randrange(len(self._buckets))]
             position = rng.randrange(self._largest_bucket_size)
@@ -162,21 +162,21 @@ class ScannableCollection:
             self._scan_index = ScanIndex(self)
         return self._scan_index
 
-    def _rebuild(self) -> None:
+    def _shrink_table(self) -> None:
         """Rebuild the container with the smallest possible size."""
         raise NotImplementedError
 
     def _shrink_if_sparse(self) -> None:
         """Shrink a sparse container. Python doesn't, and iteration visits every free slot."""
         if self.__sizeof__() > _SPARSE_BYTES_PER_MEMBER * len(self) + _SHRINK_SLACK_BYTES:
-            self._rebuild()
+            self._shrink_table()
 
-    def _note_change(self, member: bytes, added: bool) -> None:
+    def _update_or_drop_index(self, member: bytes, added: bool) -> None:
         """Update the index, or drop it after too many changes without use."""
         index = self._scan_index
         if index is None:
             return
-        if index.changes > (len(self) + _TOLERATED_CHANGES) // 2:
+        if index.changes_since_lookup > (len(self) + _INDEX_DROP_MIN_CHANGES) // 2:
             self._scan_index = None
         elif added:
             index.add(member)
@@ -188,7 +188,7 @@ class ScannableCollection:
         size = len(self)
         if size <= LINEAR_PICK_MAX_SIZE:
             return next(islice(self, rng.randrange(size), None))
-        return self._get_or_build_index().pick(rng)
+        return self._get_or_build_index().random_member(rng)
 
     def random_members(self, count: int, rng: RandomGenerator) -> list[bytes]:
         """Return up to `count` distinct random members, in no particular order."""
@@ -197,13 +197,13 @@ class ScannableCollection:
             return list(self)
         if size <= LINEAR_PICK_MAX_SIZE or count * 3 > size:
             return rng.sample(list(self), count)
-        pick = self._get_or_build_index().pick
+        pick = self._get_or_build_index().random_member
         chosen: dict[bytes, None] = {}
         while len(chosen) < count:
             chosen[pick(rng)] = None
         return list(chosen)
 
-    def in_order(self) -> list[bytes]:
+    def members_in_reply_order(self) -> list[bytes]:
         """Return all members of a compact collection, in the same order as Redis."""
         return list(self)
 
@@ -214,4 +214,4 @@ class ScannableCollection:
         """
         if not cursor and count >= len(self):
             return 0, list(self)
-        return self._get_or_build_index().window(cursor, max(count, 1))
+        return self._get_or_build_index().members_from_cursor(cursor, max(count, 1))

@@ -10,7 +10,7 @@ from .glob import Matcher, compile_glob, matches_everything
 from .numbers import UNSIGNED_MAXIMUM, parse_integer
 
 #: Larger slots are returned in several steps.
-SLOT_KEYS_MAX: Final = 256
+SINGLE_STEP_SLOT_KEYS_MAX: Final = 256
 _INVALID_CURSOR: Final = CommandError(b"ERR invalid cursor")
 _CURSOR_PATTERN: Final = re.compile(rb"[ \t-\r]*+([+-]?)([0-9]++)")
 _GLOB_SPECIAL_CHARS: Final = re.compile(rb"[*?\[\\]")
@@ -44,7 +44,7 @@ def maybe_slot_of_pattern(pattern: bytes) -> int | None:
     return key_slot(fixed)
 
 
-def read_pattern(pattern: bytes) -> tuple[Matcher | None, int, int]:
+def matcher_and_slot_range(pattern: bytes) -> tuple[Matcher | None, int, int]:
     """Return a key predicate (None if all keys match) and the range of slots to scan."""
     return (
         _parse_scan_pattern_cached

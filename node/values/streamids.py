@@ -15,17 +15,17 @@ StreamId = int
 Fields = tuple[bytes, ...]
 Entry = tuple[StreamId, Fields]
 
-_HALF_BITS: Final = 64
+_ID_PART_BITS: Final = 64
 _ID_BYTES: Final = 16
-ID_PART_MAX: Final = (1 << _HALF_BITS) - 1
-LARGEST_ID: Final[StreamId] = (1 << 2 * _HALF_BITS) - 1
+ID_PART_MAX: Final = (1 << _ID_PART_BITS) - 1
+LARGEST_ID: Final[StreamId] = (1 << 2 * _ID_PART_BITS) - 1
 #: Longer strings aren't valid IDs.
 _ID_MAX_CHARS: Final = 127
 _INVALID_ID: Final = CommandError(b"ERR Invalid stream ID specified as stream command argument")
 #: Represents an entry count that is unknown because of deletions.
 UNKNOWN_ENTRY_COUNT: Final = -1
 #: The active time of a consumer that has never received an entry.
-NEVER_ACTIVE: Final = -1
+CONSUMER_NEVER_ACTIVE_TIME: Final = -1
 #: The maximum delivery count, which marks entries that no consumer can process.
 DELIVERY_COUNT_MAX: Final = (1 << 63) - 1
 #: The placeholder consumer that owns released entries (XNACK) in snapshots and in the replication
@@ -34,16 +34,16 @@ XNACK_PLACEHOLDER_CONSUMER: Final = b"XNACK"
 
 
 def stream_id(milliseconds: int, sequence: int) -> StreamId:
-    return milliseconds << _HALF_BITS | sequence
+    return milliseconds << _ID_PART_BITS | sequence
 
 
 def split_stream_id(entry_id: StreamId) -> tuple[int, int]:
     """Split an ID into its milliseconds and sequence number."""
-    return entry_id >> _HALF_BITS, entry_id & ID_PART_MAX
+    return entry_id >> _ID_PART_BITS, entry_id & ID_PART_MAX
 
 
 def format_stream_id(entry_id: StreamId) -> bytes:
-    return b"%d-%d" % (entry_id >> _HALF_BITS, entry_id & ID_PART_MAX)
+    return b"%d-%d" % (entry_id >> _ID_PART_BITS, entry_id & ID_PART_MAX)
 
 
 # --- parsing --------------------------------------------------------------------------------------
@@ -67,14 +67,14 @@ def parse_id(text: bytes, missing_sequence: int = 0) -> StreamId:
     return entry_id
 
 
-def parse_any_id(text: bytes, missing_sequence: int = 0) -> StreamId:
+def parse_id_or_min_max(text: bytes, missing_sequence: int = 0) -> StreamId:
     """Parse an ID, where `-` and `+` mean the smallest and largest possible IDs."""
     if text == b"-":
         return 0
     return LARGEST_ID if text == b"+" else parse_id(text, missing_sequence)
 
 
-def parse_new_id(text: bytes) -> StreamId:
+def parse_xadd_id(text: bytes) -> StreamId:
     """Parse the ID of a new entry, which may omit the sequence number, as in `5-*`."""
     if not has_auto_sequence(text):
         return parse_id(text)
@@ -89,27 +89,27 @@ def has_auto_sequence(text: bytes) -> bool:
     return text.endswith(b"-*")
 
 
-def parse_start(text: bytes) -> StreamId:
+def parse_range_start(text: bytes) -> StreamId:
     """Parse the start of a range, and return the first ID that it includes."""
     if len(text) < 2 or text[:1] != b"(":
-        return parse_any_id(text)
+        return parse_id_or_min_max(text)
     before = parse_id(text[1:])
     if before == LARGEST_ID:
         raise CommandError(b"ERR invalid start ID for the interval")
     return before + 1
 
 
-def parse_end(text: bytes) -> StreamId:
+def parse_range_end(text: bytes) -> StreamId:
     """Parse the end of a range, and return the last ID that it includes."""
     if len(text) < 2 or text[:1] != b"(":
-        return parse_any_id(text, ID_PART_MAX)
+        return parse_id_or_min_max(text, ID_PART_MAX)
     after = parse_id(text[1:], ID_PART_MAX)
     if after == 0:
         raise CommandError(b"ERR invalid end ID for the interval")
     return after - 1
 
 
-def no_group_to_read(key: bytes, name: bytes) -> CommandError:
+def xreadgroup_nogroup_error(key: bytes, name: bytes) -> CommandError:
     """Return the XREADGROUP error for a missing stream or group."""
     return CommandError(
         b"NOGROUP No such key '%b' or consumer group '%b' in XREADGROUP with GROUP option"

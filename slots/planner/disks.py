@@ -17,21 +17,21 @@ def plan_disk_failovers(layout: Layout) -> CandidatePlans:
     """Yield the failovers that replace primaries with failing disks, then the reason to wait."""
     failing = [node for node in layout.present_nodes if node.is_up and node.report.has_disk_error]
     if not failing:
-        yield from _report_blocked_syncs(layout)
+        yield from _plans_for_sync_disk_errors(layout)
         return
     shards = [shard for shard in layout.shards.values() if shard.primary.slots]
     affected = [shard for shard in shards if shard.primary in failing]
     text = f"cannot save to disk: {format_node_names(failing)}"
-    if stuck := [shard.primary for shard in affected if not _successors(shard)]:
+    if stuck := [shard.primary for shard in affected if not _promotable_replicas(shard)]:
         text += f", and no healthy replica can take over from {format_node_names(stuck)}"
     elif affected and not all(_has_healthy_majority(layout, shard) for shard in affected):
         text += ", and too few healthy voters are left for a failover"
     else:
-        yield from (_replace_primary(shard) for shard in affected)
+        yield from (_plan_primary_replacement(shard) for shard in affected)
     yield Plan(PlanState.BLOCKED, f"{text}; free some space or replace the disk")
 
 
-def _report_blocked_syncs(layout: Layout) -> CandidatePlans:
+def _plans_for_sync_disk_errors(layout: Layout) -> CandidatePlans:
     for node in layout.present_nodes:
         if node.is_up and (error := node.report.sync_disk_error):
             text = f"{node.label} cannot write a snapshot or a set-aside file ({error})"
@@ -43,7 +43,7 @@ def _is_healthy(node: Member) -> bool:
     return node.is_up and not node.report.has_disk_error
 
 
-def _successors(shard: Shard) -> list[Member]:
+def _promotable_replicas(shard: Shard) -> list[Member]:
     return [
         node
         for node in shard.members
@@ -60,9 +60,9 @@ def _has_healthy_majority(layout: Layout, shard: Shard) -> bool:
     return 2 * len(voter_ids & healthy_ids) > len(voter_ids)
 
 
-def _replace_primary(shard: Shard) -> Plan:
-    primary, successors = shard.primary, _successors(shard)
-    if busy := [node for node in successors if node.report.is_busy]:
+def _plan_primary_replacement(shard: Shard) -> Plan:
+    primary, successors = shard.primary, _promotable_replicas(shard)
+    if busy := [node for node in successors if node.report.is_changing_slots_or_role]:
         return Plan(PlanState.WAITING, f"slots or roles are changing on {format_node_names(busy)}")
     reason = f"takes over from {primary.label}, which cannot save to disk"
     return plan_step(

@@ -6,8 +6,8 @@ would an operator's.
 """
 
 from .layout import Layout, Shard
-from .shape import Member, Plan, PlanState, Presence, Step, StepKind, placement_penalty
-from .steps import CandidatePlans, format_node_names, plan_shard_change, plan_step
+from .shape import Member, NodeAvailability, Plan, PlanState, Step, StepKind, placement_penalty
+from .steps import CandidatePlans, format_node_names, plan_move_node_to_shard, plan_step
 
 elects_on_bus = False
 has_member_lists = True
@@ -33,16 +33,16 @@ def _plan_without_majority(layout: Layout, text: str, nodes: list[Member]) -> Pl
     return Plan(PlanState.BLOCKED, f"{text}; without a majority, {advice}")
 
 
-def _is_lost(layout: Layout, node_id: str) -> bool:
-    return node_id not in layout.nodes_by_id or node_id in layout.gone_ids
+def _is_unknown_or_gone(layout: Layout, node_id: str) -> bool:
+    return node_id not in layout.nodes_by_id or node_id in layout.gone_node_ids
 
 
 def _has_left_shard(layout: Layout, node_id: str, other: Member) -> bool:
     """Return whether a node has permanently left the shard in which `other` lists it."""
-    if _is_lost(layout, node_id):
+    if _is_unknown_or_gone(layout, node_id):
         return True
     node = layout.nodes_by_id[node_id]
-    if node.presence >= Presence.LONG_SILENT and layout.is_idle_spare(node):
+    if node.availability >= NodeAvailability.LONG_UNRESPONSIVE and layout.is_idle_spare(node):
         # A former primary that should be forgotten. Its shard refuses that while it is a member.
         return True
     if not node.is_up or layout.shard_of(node) is layout.shard_of(other):
@@ -52,7 +52,10 @@ def _has_left_shard(layout: Layout, node_id: str, other: Member) -> bool:
 
 def _may_vote(layout: Layout, voter_id: str, other: Member) -> bool:
     """Return whether a voter in the shard record of `other` can be expected to vote."""
-    if _is_lost(layout, voter_id) or layout.nodes_by_id[voter_id].presence >= Presence.LONG_SILENT:
+    if (
+        _is_unknown_or_gone(layout, voter_id)
+        or layout.nodes_by_id[voter_id].availability >= NodeAvailability.LONG_UNRESPONSIVE
+    ):
         return False
     if voter_id == other.report.membership.witness_id:
         return True
@@ -60,7 +63,7 @@ def _may_vote(layout: Layout, voter_id: str, other: Member) -> bool:
     membership = layout.nodes_by_id[voter_id].report.membership
     return not (
         _has_left_shard(layout, voter_id, other)
-        or (membership.is_incomplete and membership.is_leaderless)
+        or (membership.is_log_incomplete and membership.is_leaderless)
     )
 
 
@@ -79,7 +82,7 @@ def outage_plan(layout: Layout, shard: Shard) -> Plan | None:
     text = f"the durable shard of {shard.primary.label} has no primary"
     if not all(_is_missing_quorum(layout, node) for node in nodes):
         return Plan(PlanState.WAITING, f"{text} yet")
-    if incomplete := [node for node in nodes if node.report.membership.is_incomplete]:
+    if incomplete := [node for node in nodes if node.report.membership.is_log_incomplete]:
         text += f", and {format_node_names(incomplete)} may have lost writes and cannot vote"
     return _plan_without_majority(layout, text, shard.members)
 
@@ -92,7 +95,7 @@ def plan_succession(layout: Layout, shard: Shard) -> Plan:
         advice = "start one, or accept the loss with 'clustrio cluster forget' and 'fix'"
         return Plan(PlanState.BLOCKED, f"{text}; {advice}")
     can_elect = not all(_is_missing_quorum(layout, node) for node in shard.members)
-    if can_elect and lost.presence is Presence.SILENT:
+    if can_elect and lost.availability is NodeAvailability.UNRESPONSIVE:
         return Plan(PlanState.WAITING, f"the replicas of {lost.label} are holding an election")
     text = f"{lost.label} is gone, and its durable shard has not elected a new primary"
     return _plan_without_majority(layout, text, shard.members)
@@ -106,7 +109,7 @@ def may_abandon_shard(layout: Layout, node: Member) -> bool:
     """
     return all(
         owner.is_in_sync
-        and not owner.report.is_busy
+        and not owner.report.is_changing_slots_or_role
         and owner.report.membership.slot_count == len(owner.slots)
         and node.node_id not in owner.report.membership.member_ids
         for owner in layout.nodes_by_id.values()
@@ -126,17 +129,19 @@ def repair(layout: Layout) -> CandidatePlans:
             # The owners' consent confirms that none of them has started a handover in the meantime.
             owners = [each for each in layout.present_nodes if each.slots]
             reason = "leaves a durable shard that has neither a primary nor slots"
-            yield plan_step(StepKind.ABANDON, node, reason, needs_consent_from=owners)
+            yield plan_step(
+                StepKind.LEAVE_LEADERLESS_SHARD, node, reason, needs_consent_from=owners
+            )
     for shard in layout.shards.values():
         primary = shard.primary
         member_ids = primary.report.membership.member_ids
         former_ids = [each for each in member_ids if _has_left_shard(layout, each, primary)]
-        if not former_ids or primary.report.is_busy or not primary.is_up:
+        if not former_ids or primary.report.is_changing_slots_or_role or not primary.is_up:
             continue
         if primary.is_in_sync:
             former = layout.nodes_by_id.get(former_ids[0])
             label = former_ids[0][:8] if former is None else former.label
-            step = Step(StepKind.RELEASE, primary.node_id, (former_ids[0],))
+            step = Step(StepKind.RELEASE_MEMBER, primary.node_id, (former_ids[0],))
             yield Plan(PlanState.WORKING, f"{primary.label} releases the former {label}", step)
         elif primary.slots and _is_missing_quorum(layout, primary):
             text = f"the durable shard of {primary.label} has lost too many nodes"
@@ -147,12 +152,12 @@ def repair(layout: Layout) -> CandidatePlans:
             )
 
 
-def needs_release(layout: Layout, node: Member) -> bool:
+def needs_release_by_primary(layout: Layout, node: Member) -> bool:
     """Return whether a node must be released before it leaves its shard.
 
     A durable shard that still counts a departed node as a member might never reach a quorum again.
     """
-    return not node.is_primary and node.primary_id not in layout.gone_ids
+    return not node.is_primary and node.primary_id not in layout.gone_node_ids
 
 
 def plan_leave_shard(
@@ -161,30 +166,32 @@ def plan_leave_shard(
     """Return the next step for taking a node out of its shard, optionally into another."""
     current_shard = layout.shard_of(node)
     assert current_shard is not None
-    old, must_request_release = current_shard.primary, needs_release(layout, node)
+    old, must_request_release = current_shard.primary, needs_release_by_primary(layout, node)
     if node.is_primary and node.report.membership.member_ids and not node.is_in_sync:
         # The node is a primary only on the bus. Its shard may need its vote to elect a real one.
         return Plan(PlanState.WAITING, f"the durable shard of {node.label} has no primary yet")
-    if must_request_release and not current_shard.has_released(node):
-        if old.report.is_busy or not old.is_up:
+    if must_request_release and not current_shard.has_released_member(node):
+        if old.report.is_changing_slots_or_role or not old.is_up:
             return Plan(PlanState.WAITING, f"waiting for {old.label} to release {node.label}")
-        return plan_step(StepKind.RELEASE, old, f"releases {node.label}, which {reason}", node)
+        return plan_step(
+            StepKind.RELEASE_MEMBER, old, f"releases {node.label}, which {reason}", node
+        )
     if must_request_release and node.node_id in node.report.membership.member_ids:
         return Plan(PlanState.WAITING, f"waiting for {node.label} to see that it was released")
-    return plan_shard_change(
+    return plan_move_node_to_shard(
         node, reason, new_primary, [old] if old.slots or must_request_release else []
     )
 
 
-def _witness_cost(layout: Layout, shard: Shard, node: Member) -> tuple[int, int]:
+def _witness_sort_key(layout: Layout, shard: Shard, node: Member) -> tuple[int, int]:
     """Return a sort key for witness candidates; lower is better.
 
     A spare may be removed at any time, a retired node is about to be, and a witness in a member's
     zone can fail along with that member.
     """
-    locations = (each.report.place for each in shard.members)
-    return (not layout.is_active(node)) + layout.is_retired(node), placement_penalty(
-        node.report.place, locations
+    locations = (each.report.location for each in shard.members)
+    return (not layout.is_needed_by_shape(node)) + layout.is_retired(node), placement_penalty(
+        node.report.location, locations
     )
 
 
@@ -192,7 +199,7 @@ def _two_member_shards(layout: Layout) -> list[tuple[Shard, Member | None]]:
     """Return each two-member durable shard together with its witness."""
     return [
         (shard, layout.nodes_by_id.get(membership.witness_id))
-        for shard in layout.kept_shards
+        for shard in layout.shards_to_keep
         if len((membership := shard.primary.report.membership).member_ids) == 2
     ]
 
@@ -203,18 +210,21 @@ def plan_witness_appointments(layout: Layout) -> CandidatePlans:
     Primaries find a witness automatically, but without considering spares or zones.
     """
     for shard, witness in _two_member_shards(layout):
-        cost = None if witness is None else _witness_cost(layout, shard, witness)
+        cost = None if witness is None else _witness_sort_key(layout, shard, witness)
         if cost == (0, 0):
             continue
         candidates = [
-            (_witness_cost(layout, shard, node), node)
+            (_witness_sort_key(layout, shard, node), node)
             for node in layout.present_nodes
             if node.is_up and node.report.may_witness and layout.shard_of(node) is not shard
         ]
         best = min(candidates, key=lambda pair: pair[0], default=None)
         if best is not None and (cost is None or best[0] < cost):
             yield plan_step(
-                StepKind.APPOINT, shard.primary, f"makes {best[1].label} its witness", best[1]
+                StepKind.APPOINT_WITNESS,
+                shard.primary,
+                f"makes {best[1].label} its witness",
+                best[1],
             )
 
 
@@ -222,7 +232,7 @@ def witness_warnings(layout: Layout) -> list[str]:
     found = [
         shard.primary
         for shard, witness in _two_member_shards(layout)
-        if witness is None or _witness_cost(layout, shard, witness) != (0, 0)
+        if witness is None or _witness_sort_key(layout, shard, witness) != (0, 0)
     ]
     text = "one failure can stop a shard whose witness is missing, a spare, or close to a member"
     return [f"{text}: {format_node_names(found)}"] if found else []

@@ -14,7 +14,7 @@ from typing import Protocol
 
 from attrs import Factory, define
 
-from .shape import Member, Plan, Presence, Shape, natural_sort_key, placement_penalty
+from .shape import Member, NodeAvailability, Plan, Shape, natural_sort_key, placement_penalty
 
 
 @define(eq=False)
@@ -25,17 +25,19 @@ class Shard:
     #: The shard's nodes, including the primary, but excluding nodes that are gone.
     members: list[Member] = Factory(list)
     #: The members that aren't spares.
-    active_members: list[Member] = Factory(list)
+    non_spare_members: list[Member] = Factory(list)
 
     def placement_penalty(self, node: Member, without: Member | None = None) -> int:
         """Return a node's placement penalty relative to the other active members."""
-        others = (each for each in self.active_members if each is not node and each is not without)
-        return placement_penalty(node.report.place, (each.report.place for each in others))
+        others = (
+            each for each in self.non_spare_members if each is not node and each is not without
+        )
+        return placement_penalty(node.report.location, (each.report.location for each in others))
 
     def in_sync_count(self, without: Member) -> int:
         """Return the number of in-sync members, excluding the given node and any spares."""
         return sum(
-            self.is_in_sync_member(each) for each in self.active_members if each is not without
+            self.is_in_sync_member(each) for each in self.non_spare_members if each is not without
         )
 
     def is_in_sync_member(self, node: Member) -> bool:
@@ -47,22 +49,24 @@ class Shard:
         is_member = not facts.is_durable or node.node_id in facts.membership.member_ids
         return node.is_in_sync and is_member
 
-    def has_released(self, node: Member) -> bool:
-        return node.node_id in self.primary.report.membership.released_ids
+    def has_released_member(self, node: Member) -> bool:
+        return node.node_id in self.primary.report.membership.non_member_replica_ids
 
 
 def is_unresponsive(node: Member) -> bool:
-    return node.presence >= Presence.SILENT
+    return node.availability >= NodeAvailability.UNRESPONSIVE
 
 
-def is_replaced(node: Member, names_up: set[str]) -> bool:
+def is_superseded_by_name(node: Member, names_up: set[str]) -> bool:
     """Return whether a node is provably gone because another node is up under its name."""
     return is_unresponsive(node) and node.name in names_up
 
 
 def is_overdue_for_replacement(node: Member, has_majority: bool) -> bool:
     # A node that died before announcing its name can never be proven gone.
-    return node.presence is Presence.OVERDUE and (has_majority or not (node.name or node.slots))
+    return node.availability is NodeAvailability.DUE_FOR_REPLACEMENT and (
+        has_majority or not (node.name or node.slots)
+    )
 
 
 class ShardRules(Protocol):
@@ -103,26 +107,28 @@ class Layout:
         self._retired_names = frozenset(retired_names)
         nodes = sorted(members, key=lambda node: (natural_sort_key(node.name), node.node_id))
         self.nodes_by_id = {node.node_id: node for node in nodes}
-        self.voters = [node for node in nodes if node.slots or node.is_extra_voter]
+        self.voters = [node for node in nodes if node.slots or node.is_voter_without_slots]
         #: Whether enough voters are reachable for an election. Without this check, a partitioned
         #: primary could forget the other voters and resume serving alongside its successor.
         responsive_count = sum(not is_unresponsive(node) for node in self.voters)
         self.has_majority = 2 * responsive_count > len(self.voters)
         names_up = {node.name for node in nodes if node.is_up}
-        self.replaced_ids = {node.node_id for node in nodes if is_replaced(node, names_up)}
+        self.superseded_node_ids = {
+            node.node_id for node in nodes if is_superseded_by_name(node, names_up)
+        }
         overdue_ids = {
             node.node_id for node in nodes if is_overdue_for_replacement(node, self.has_majority)
         }
-        self.gone_ids = self.replaced_ids | overdue_ids
-        self.present_nodes = [node for node in nodes if node.node_id not in self.gone_ids]
+        self.gone_node_ids = self.superseded_node_ids | overdue_ids
+        self.present_nodes = [node for node in nodes if node.node_id not in self.gone_node_ids]
         usable = (node for node in self.present_nodes if node.name and not self.is_retired(node))
         names = list(dict.fromkeys(node.name for node in usable))
-        self.active_names = set(names[: shape.size])
+        self.non_spare_names = set(names[: shape.node_count])
         self.shards = {node.node_id: Shard(node) for node in nodes if node.is_primary}
         self._shard_of: dict[str, Shard] = {}
         for node in self.present_nodes:
             self._add_to_shard(node)
-        self.kept_shards = self._choose_shards_to_keep()
+        self.shards_to_keep = self._choose_shards_to_keep()
 
     def _add_to_shard(self, node: Member) -> None:
         # An unresponsive replica may still refer to a primary that has since become a replica.
@@ -131,27 +137,28 @@ class Layout:
         if shard is not None:
             self._shard_of[node.node_id] = shard
             shard.members.append(node)
-            if self.is_active(node):
-                shard.active_members.append(node)
+            if self.is_needed_by_shape(node):
+                shard.non_spare_members.append(node)
 
     def _choose_shards_to_keep(self) -> list[Shard]:
         """Return the shards to keep. A shard that is being drained keeps ranking last."""
         candidates = [
             shard
             for shard in self.shards.values()
-            if shard.primary.slots or (shard.primary.is_up and self.is_active(shard.primary))
+            if shard.primary.slots
+            or (shard.primary.is_up and self.is_needed_by_shape(shard.primary))
         ]
         candidates.sort(
             key=lambda shard: (
                 not shard.primary.slots,
-                -min(len(shard.active_members), self.shape.copies),
+                -min(len(shard.non_spare_members), self.shape.nodes_per_shard),
                 -len(shard.primary.slots),
             )
         )
         return candidates[: self.shape.shards]
 
-    def is_active(self, node: Member) -> bool:
-        return node.name in self.active_names
+    def is_needed_by_shape(self, node: Member) -> bool:
+        return node.name in self.non_spare_names
 
     def is_retired(self, node: Member) -> bool:
         return node.name in self._retired_names
@@ -173,9 +180,13 @@ class Layout:
     def is_missing_replica(self) -> bool:
         """Return whether a shard with slots has no replica although all active nodes are in use."""
         counts = [len(shard.members) for shard in self.shards.values() if shard.primary.slots]
-        if not self.shape.replicas or 1 not in counts or len(self.active_names) < self.shape.size:
+        if (
+            not self.shape.replicas
+            or 1 not in counts
+            or len(self.non_spare_names) < self.shape.node_count
+        ):
             return False
-        active = filter(self.is_active, self.present_nodes)
+        active = filter(self.is_needed_by_shape, self.present_nodes)
         return all(node.is_up and self.is_in_shard_with_slots(node) for node in active)
 
     def is_degraded(self) -> bool:
@@ -187,7 +198,7 @@ class Layout:
         return any(
             not (node.is_up or self.is_idle_spare(node)) for node in self.present_nodes
         ) or any(
-            sum(map(shard.is_in_sync_member, shard.members)) < self.shape.copies
+            sum(map(shard.is_in_sync_member, shard.members)) < self.shape.nodes_per_shard
             for shard in self.shards.values()
             if shard.primary.slots
         )
@@ -195,12 +206,12 @@ class Layout:
     def is_idle_spare(self, node: Member) -> bool:
         """Return whether a node is a spare with no slots and no replicas."""
         # A node may still announce an active name, unless it died before anyone heard its name.
-        is_known = node.name != "" or node.presence >= Presence.LONG_SILENT
-        return is_known and not self.is_active(node) and self.is_lone_empty_primary(node)
+        is_known = node.name != "" or node.availability >= NodeAvailability.LONG_UNRESPONSIVE
+        return is_known and not self.is_needed_by_shape(node) and self.is_lone_empty_primary(node)
 
 
 def is_provably_gone(layout: Layout, node: Member) -> bool:
-    return node.node_id in layout.replaced_ids
+    return node.node_id in layout.superseded_node_ids
 
 
 def may_return_with_data(layout: Layout, lost: Member) -> bool:

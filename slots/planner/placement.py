@@ -19,12 +19,15 @@ def can_spare_replica(shard: Shard, node: Member) -> bool:
 def _beneficial_replica_swaps(layout: Layout) -> Iterator[tuple[Shard, Member, Shard, Member]]:
     """Yield pairs of replicas whose placement would improve if they swapped shards."""
     replicas = [
-        (s, node) for s in layout.kept_shards for node in s.active_members if not node.is_primary
+        (s, node)
+        for s in layout.shards_to_keep
+        for node in s.non_spare_members
+        if not node.is_primary
     ]
     for current_shard, node in replicas:
         penalty = current_shard.placement_penalty(node)
         for shard, other in replicas if penalty else ():
-            if shard is current_shard or other.report.place == node.report.place:
+            if shard is current_shard or other.report.location == node.report.location:
                 continue
             after = shard.placement_penalty(node, without=other) + current_shard.placement_penalty(
                 other, without=node
@@ -93,7 +96,7 @@ def _plan_replica_move(layout: Layout, node: Member, shard: Shard) -> Plan:
 
 def _failure_domain(node: Member) -> str:
     """Return the node's failure domain: its zone if known, otherwise its host."""
-    return node.report.place.zone or node.report.place.machine
+    return node.report.location.zone or node.report.location.machine
 
 
 def plan_primary_spread(layout: Layout) -> CandidatePlans:
@@ -103,14 +106,16 @@ def plan_primary_spread(layout: Layout) -> CandidatePlans:
     failover may not be able to reach a zone with two fewer primaries, so this searches for chains
     of failovers and performs the last one first.
     """
-    counts = Counter(_failure_domain(shard.primary) for shard in layout.kept_shards)
+    counts = Counter(_failure_domain(shard.primary) for shard in layout.shards_to_keep)
     for start, primary_count in counts.items():
-        reached = [start] if 2 * primary_count >= len(layout.kept_shards) else []
+        reached = [start] if 2 * primary_count >= len(layout.shards_to_keep) else []
         for domain in reached:
             for shard in [
-                each for each in layout.kept_shards if _failure_domain(each.primary) == domain
+                each for each in layout.shards_to_keep if _failure_domain(each.primary) == domain
             ]:
-                candidates = [each for each in shard.active_members if each.report.may_be_promoted]
+                candidates = [
+                    each for each in shard.non_spare_members if each.report.may_be_promoted
+                ]
                 for node in [each for each in candidates if _failure_domain(each) not in reached]:
                     if counts[_failure_domain(node)] <= primary_count - 2:
                         primary = shard.primary
@@ -126,7 +131,7 @@ def _election_warnings(layout: Layout) -> Iterator[str]:
     """Yield a warning if the failure of one node, zone or machine would leave no majority."""
     voters = layout.voters
     if len(voters) < MIN_VOTERS:
-        has_nodes = layout.shape.size >= MIN_VOTERS
+        has_nodes = layout.shape.node_count >= MIN_VOTERS
         advice = "set cluster-replicas-vote yes" if has_nodes else "use 2 replicas or 2 shards"
         yield f"there is no automatic failover, because an election needs 3 voting nodes: {advice}"
         return
@@ -143,10 +148,10 @@ def placement_warnings(layout: Layout) -> tuple[str, ...]:
     found = []
     exposed = [
         shard.primary
-        for shard in layout.kept_shards
+        for shard in layout.shards_to_keep
         if all(
             _failure_domain(one) == _failure_domain(other)
-            for one, other in combinations(shard.active_members, 2)
+            for one, other in combinations(shard.non_spare_members, 2)
         )
     ]
     if exposed:

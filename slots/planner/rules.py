@@ -19,7 +19,7 @@ has made a recent change:
   7. Swap primaries with their replicas so that no zone has half of the votes.
 
 Where ordinary and durable shards differ, the rules call `layout.rules`, which is the module
-`ordinary` or `durable`.
+`non_durable` or `durable`.
 """
 
 from collections import Counter
@@ -31,17 +31,26 @@ from ..plan_drain import plan_drain
 from ..plan_moves import Primary, SlotMove
 from ..plan_rebalance import plan_rebalance
 from ..slotset import SlotSet
-from . import durable, ordinary
-from .copies import awaits_all_shard_nodes
+from . import durable, non_durable
 from .disks import plan_disk_failovers
 from .layout import Layout, Shard, ShardRules, is_provably_gone, may_return_with_data
+from .newest_data import awaits_all_shard_nodes
 from .placement import (
     placement_warnings,
     plan_primary_spread,
     plan_replica_swaps,
     plan_temporary_replicas,
 )
-from .shape import SET_ASIDE_WARNING, Member, Plan, PlanState, Presence, Shape, Step, StepKind
+from .shape import (
+    SET_ASIDE_WARNING,
+    Member,
+    NodeAvailability,
+    Plan,
+    PlanState,
+    Shape,
+    Step,
+    StepKind,
+)
 from .steps import NO_FAILOVER_TEXT, CandidatePlans, format_node_names, plan_step
 
 #: Keeps steps short, so a new shape takes effect quickly. Nodes with few keys ignore this limit.
@@ -55,7 +64,7 @@ class PlannerInput(NamedTuple):
     shape: Shape
     unassigned_slots: SlotSet = SlotSet()
     #: Whether no node has been missing for two node timeouts.
-    is_stable: bool = True
+    is_membership_stable: bool = True
     slots_per_step: int = SLOTS_PER_STEP
     retired_names: tuple[str, ...] = ()
 
@@ -67,7 +76,7 @@ def next_step(view: PlannerInput) -> Plan:
     for option in _candidate_plans(layout, view):
         step = option.step
         failed_step = None if step is None else layout.nodes_by_id[step.actor_id].report.failed_step
-        if step is not None and (failed_step is None or failed_step.verb is not step.verb):
+        if step is not None and (failed_step is None or failed_step.kind is not step.kind):
             chosen = option
             break
         if failed_step is not None:
@@ -89,7 +98,7 @@ def next_step(view: PlannerInput) -> Plan:
         spare_ids=spare_ids,
         is_missing_replica=layout.is_missing_replica(),
         is_degraded=layout.is_degraded(),
-        missing_ids=frozenset(node.node_id for node in needed if not node.is_up),
+        down_node_ids=frozenset(node.node_id for node in needed if not node.is_up),
         warnings=(*chosen.warnings, *_set_aside_warnings(layout)),
     )
 
@@ -97,7 +106,7 @@ def next_step(view: PlannerInput) -> Plan:
 def _shard_rules(view: PlannerInput) -> ShardRules:
     if any(node.report.is_durable for node in view.members):
         return durable
-    return ordinary
+    return non_durable
 
 
 def _set_aside_warnings(layout: Layout) -> Iterator[str]:
@@ -123,7 +132,7 @@ def _plan_when_no_steps_remain(layout: Layout) -> Plan:
 
 
 def _candidate_plans(layout: Layout, view: PlannerInput) -> CandidatePlans:
-    if (unknown := _wait_for_unknown_members(layout)) is not None:
+    if (unknown := _plan_wait_for_unknown_members(layout)) is not None:
         yield unknown
         return
     orphaned = _shards_without_primary(layout)
@@ -147,16 +156,20 @@ def _candidate_plans(layout: Layout, view: PlannerInput) -> CandidatePlans:
     if relief := list(plan_disk_failovers(layout)):
         yield from relief
         return
-    if (waiting := reason_to_wait(layout, view)) is not None:
+    if (waiting := maybe_waiting_plan(layout, view)) is not None:
         yield waiting
         return
-    released = [node for s in layout.shards.values() for node in s.members if s.has_released(node)]
+    released = [
+        node for s in layout.shards.values() for node in s.members if s.has_released_member(node)
+    ]
     if not released:
         yield from _plan_reshape(layout, view)
         return
     # Released nodes no longer count for their shards, so wait until they leave or rejoin.
     leaving = {
-        (kind, node.node_id) for kind in (StepKind.FOLLOW, StepKind.DETACH) for node in released
+        (kind, node.node_id)
+        for kind in (StepKind.REPLICATE, StepKind.LEAVE_SHARD)
+        for node in released
     }
     options = _plan_reshape(layout, view)
     yield from (each for each in options if each.step and each.step[:2] in leaving)
@@ -177,12 +190,13 @@ def _plan_reshape(layout: Layout, view: PlannerInput) -> CandidatePlans:
     yield from plan_primary_spread(layout)
 
 
-def _wait_for_unknown_members(layout: Layout) -> Plan | None:
+def _plan_wait_for_unknown_members(layout: Layout) -> Plan | None:
     """Return a waiting plan if the set of nodes is still uncertain, otherwise None."""
     unknown = [
         node
         for node in layout.present_nodes
-        if node.presence is Presence.UNKNOWN or (node.presence is Presence.AWAY and not node.name)
+        if node.availability is NodeAvailability.STATUS_UNKNOWN
+        or (node.availability is NodeAvailability.BRIEFLY_UNAVAILABLE and not node.name)
     ]
     if unknown:
         text = f"no status from {format_node_names(unknown)}"
@@ -200,7 +214,7 @@ def _wait_for_unknown_members(layout: Layout) -> Plan | None:
 def _shards_without_primary(layout: Layout) -> list[Shard]:
     """Return the shards that have slots but whose primary is gone."""
     shards = [shard for shard in layout.shards.values() if shard.primary.slots]
-    return [shard for shard in shards if shard.primary.node_id in layout.gone_ids]
+    return [shard for shard in shards if shard.primary.node_id in layout.gone_node_ids]
 
 
 def _plan_forget_nodes(layout: Layout) -> CandidatePlans:
@@ -211,7 +225,7 @@ def _plan_forget_nodes(layout: Layout) -> CandidatePlans:
     gone = [
         node
         for node_id, node in layout.nodes_by_id.items()
-        if node_id in layout.gone_ids and not node.slots and node_id not in needed
+        if node_id in layout.gone_node_ids and not node.slots and node_id not in needed
     ]
     serving = [shard for shard in layout.shards.values() if shard.primary.slots]
     if any(awaits_all_shard_nodes(layout, shard) for shard in serving):
@@ -220,7 +234,11 @@ def _plan_forget_nodes(layout: Layout) -> CandidatePlans:
         # If a primary that is down returns without its disk, these nodes may have the last copy.
         gone = [node for node in gone if not may_return_with_data(layout, node)]
     elif layout.has_majority:
-        silent = [node for node in layout.present_nodes if node.presence >= Presence.LONG_SILENT]
+        silent = [
+            node
+            for node in layout.present_nodes
+            if node.availability >= NodeAvailability.LONG_UNRESPONSIVE
+        ]
         spares = filter(layout.is_idle_spare, silent)
         # A spare may be a former primary, and have the last copy of a shard that is out of sync.
         gone += [
@@ -238,36 +256,45 @@ def _plan_forget_nodes(layout: Layout) -> CandidatePlans:
 
 def is_surplus_node(layout: Layout, shard: Shard, node: Member) -> bool:
     """Return whether a shard would have enough in-sync nodes without this node."""
-    return shard.primary.is_in_sync and shard.in_sync_count(without=node) >= layout.shape.copies
+    return (
+        shard.primary.is_in_sync
+        and shard.in_sync_count(without=node) >= layout.shape.nodes_per_shard
+    )
 
 
 def _can_be_reassigned(layout: Layout, node: Member, *, is_urgent: bool) -> bool:
     """Return whether a node can be reassigned, even from a new shard if `is_urgent`."""
     shard = layout.shard_of(node)
-    if shard is None or not node.is_up or node.report.is_busy:
+    if shard is None or not node.is_up or node.report.is_changing_slots_or_role:
         return False
     if node.is_primary:
         return layout.is_lone_empty_primary(node) and not node.report.has_keys
     if shard.primary.slots:
         # A replica that is still syncing has only just arrived as part of a swap.
-        has_arrived = node.is_in_sync or shard.has_released(node)
-        return has_arrived and shard in layout.kept_shards and is_surplus_node(layout, shard, node)
+        has_arrived = node.is_in_sync or shard.has_released_member(node)
+        return (
+            has_arrived and shard in layout.shards_to_keep and is_surplus_node(layout, shard, node)
+        )
     if node.report.has_keys and _shards_without_primary(layout):
         return False
     return (
         is_urgent
-        or shard not in layout.kept_shards
-        or len(shard.active_members) > layout.shape.copies
+        or shard not in layout.shards_to_keep
+        or len(shard.non_spare_members) > layout.shape.nodes_per_shard
     )
 
 
 def _plan_missing_replicas(layout: Layout) -> CandidatePlans:
     incomplete_shards = [
-        shard for shard in layout.kept_shards if len(shard.active_members) < layout.shape.copies
+        shard
+        for shard in layout.shards_to_keep
+        if len(shard.non_spare_members) < layout.shape.nodes_per_shard
     ]
     # Shards with slots come first. New shards are filled one by one, so slots can move to them.
     incomplete_shards.sort(
-        key=lambda s: (0, len(s.active_members)) if s.primary.slots else (1, -len(s.active_members))
+        key=lambda s: (
+            (0, len(s.non_spare_members)) if s.primary.slots else (1, -len(s.non_spare_members))
+        )
     )
     free: dict[bool, list[Member]] = {}
     for shard in incomplete_shards:
@@ -275,7 +302,7 @@ def _plan_missing_replicas(layout: Layout) -> CandidatePlans:
         if not primary.is_up:
             continue
         if is_urgent not in free:
-            active = filter(layout.is_active, layout.present_nodes)
+            active = filter(layout.is_needed_by_shape, layout.present_nodes)
             free[is_urgent] = [
                 each for each in active if _can_be_reassigned(layout, each, is_urgent=is_urgent)
             ]
@@ -294,14 +321,14 @@ def _sort_by_placement(layout: Layout, shard: Shard, nodes: list[Member]) -> lis
 
     Ties go to the most common location, since its nodes would be the hardest to place later.
     """
-    zones = Counter(node.report.place.zone for node in nodes)
-    machines = Counter(node.report.place.machine for node in nodes)
+    zones = Counter(node.report.location.zone for node in nodes)
+    machines = Counter(node.report.location.machine for node in nodes)
 
     def cost(node: Member) -> tuple[int, int, int]:
-        current_shard, location = layout.shard_of(node), node.report.place
+        current_shard, location = layout.shard_of(node), node.report.location
         relief = (
             current_shard.placement_penalty(node)
-            if current_shard in layout.kept_shards and current_shard is not None
+            if current_shard in layout.shards_to_keep and current_shard is not None
             else 0
         )
         return (
@@ -322,15 +349,17 @@ def _must_wait_for_sync(layout: Layout, node: Member) -> bool:
     This includes new durable shards, which need all their members before they get any slots.
     """
     shard = layout.shard_of(node)
-    if shard is None or shard.is_in_sync_member(node) or shard.has_released(node):
+    if shard is None or shard.is_in_sync_member(node) or shard.has_released_member(node):
         return False
     is_new = layout.rules.has_member_lists and shard.primary.is_up and len(shard.members) > 1
     return is_new or bool(shard.primary.slots)
 
 
-def _blocked_if_no_majority(layout: Layout) -> Plan | None:
+def _maybe_no_majority_plan(layout: Layout) -> Plan | None:
     """Return a blocked plan if so many voters stay silent that no election is possible."""
-    lost = [node for node in layout.voters if node.presence >= Presence.LONG_SILENT]
+    lost = [
+        node for node in layout.voters if node.availability >= NodeAvailability.LONG_UNRESPONSIVE
+    ]
     if not layout.rules.elects_on_bus or not lost or 2 * len(lost) < len(layout.voters):
         return None
     text = (
@@ -345,17 +374,21 @@ def _blocked_if_no_majority(layout: Layout) -> Plan | None:
     )
 
 
-def reason_to_wait(layout: Layout, view: PlannerInput) -> Plan | None:
+def maybe_waiting_plan(layout: Layout, view: PlannerInput) -> Plan | None:
     """Return a plan explaining why only repairs are allowed right now, or None."""
     nodes = [node for node in layout.present_nodes if node.is_up or not layout.is_idle_spare(node)]
     if found := [node for node in nodes if not node.is_up]:
-        return _blocked_if_no_majority(layout) or Plan(
+        return _maybe_no_majority_plan(layout) or Plan(
             PlanState.WAITING, f"waiting for {format_node_names(found)} to come up"
         )
     if found := [node for node in nodes if node.report.has_open_slots]:
         text = f"slots are marked as migrating or importing on {format_node_names(found)}"
         return Plan(PlanState.BLOCKED, f"{text}; if this persists, run 'clustrio cluster fix'")
-    if found := [node for node in nodes if node.report.is_busy or layout.shard_of(node) is None]:
+    if found := [
+        node
+        for node in nodes
+        if node.report.is_changing_slots_or_role or layout.shard_of(node) is None
+    ]:
         return Plan(PlanState.WAITING, f"slots or roles are changing on {format_node_names(found)}")
     if found := [node for node in nodes if _must_wait_for_sync(layout, node)]:
         may_be_member = found[0].report.may_be_promoted or found[0].is_primary
@@ -371,14 +404,14 @@ def reason_to_wait(layout: Layout, view: PlannerInput) -> Plan | None:
     if found := [node for node in nodes if node.report.has_recent_manual_change]:
         text = f"paused for ten minutes after a manual change on {format_node_names(found)}"
         return Plan(PlanState.WAITING, f"{text}; set the shape again to resume now")
-    if not view.is_stable and any(node.report.has_keys for node in nodes):
+    if not view.is_membership_stable and any(node.report.has_keys for node in nodes):
         return Plan(PlanState.WAITING, "waiting for the cluster to stabilize after a node was down")
     return None
 
 
 def _plan_shrink(layout: Layout, view: PlannerInput) -> CandidatePlans:
-    for kept in layout.kept_shards:
-        for node in () if layout.is_active(kept.primary) else kept.active_members:
+    for kept in layout.shards_to_keep:
+        for node in () if layout.is_needed_by_shape(kept.primary) else kept.non_spare_members:
             reason = f"takes over as primary from {kept.primary.label}, which is a spare"
             option = plan_step(
                 StepKind.FAILOVER, node, reason, kept.primary, needs_consent_from=[kept.primary]
@@ -390,7 +423,7 @@ def _plan_shrink(layout: Layout, view: PlannerInput) -> CandidatePlans:
     surplus = _surplus_shards(layout)
     if surplus:
         yield _plan_shard_drain(layout, view, surplus[0])
-    elif _are_all_shards_full(layout):
+    elif _do_all_shards_match_shape(layout):
         # Spares stay for as long as they stand in for replicas that change shards.
         yield from plan_replica_swaps(layout)
     for node in reversed(layout.present_nodes):
@@ -403,9 +436,9 @@ def _plan_shrink(layout: Layout, view: PlannerInput) -> CandidatePlans:
             continue
         if shard.primary.slots and not is_surplus_node(layout, shard, node):
             continue
-        if not layout.is_active(node):
+        if not layout.is_needed_by_shape(node):
             reason = "is a spare and leaves its shard"
-        elif len(layout.kept_shards) < layout.shape.shards and _can_be_reassigned(
+        elif len(layout.shards_to_keep) < layout.shape.shards and _can_be_reassigned(
             layout, node, is_urgent=False
         ):
             reason = "leaves its shard to start a new one"
@@ -414,21 +447,23 @@ def _plan_shrink(layout: Layout, view: PlannerInput) -> CandidatePlans:
         yield layout.rules.plan_leave_shard(layout, node, reason)
 
 
-def _are_all_shards_full(layout: Layout) -> bool:
+def _do_all_shards_match_shape(layout: Layout) -> bool:
     shape = layout.shape
-    return [len(shard.active_members) for shard in layout.kept_shards] == [
-        shape.copies
+    return [len(shard.non_spare_members) for shard in layout.shards_to_keep] == [
+        shape.nodes_per_shard
     ] * shape.shards
 
 
 def _surplus_shards(layout: Layout) -> list[Shard]:
     """Return the shards that must be drained, smallest first."""
-    shards = [s for s in layout.shards.values() if s.primary.slots and s not in layout.kept_shards]
+    shards = [
+        s for s in layout.shards.values() if s.primary.slots and s not in layout.shards_to_keep
+    ]
     return sorted(shards, key=lambda shard: len(shard.primary.slots))
 
 
 def _plan_shard_drain(layout: Layout, view: PlannerInput, shard: Shard) -> Plan:
-    limits = [each.primary.report.limit_bytes for each in layout.kept_shards]
+    limits = [each.primary.report.memory_limit_bytes for each in layout.shards_to_keep]
     used = sum(node.report.used_bytes for node in layout.present_nodes if node.slots)
     known_limits = [limit for limit in limits if limit]
     if known_limits and used > min(known_limits) * len(limits):
@@ -437,31 +472,35 @@ def _plan_shard_drain(layout: Layout, view: PlannerInput, shard: Shard) -> Plan:
             PlanState.BLOCKED,
             f"{subject} no room for {used >> 20} MB; raise maxmemory, or use more shards",
         )
-    moves = plan_drain(_primaries([*layout.kept_shards, shard]), shard.primary.node_id)
+    moves = plan_drain(_primaries([*layout.shards_to_keep, shard]), shard.primary.node_id)
     return _plan_slot_move(layout, view, moves, "because its shard is being removed")
 
 
 def missing_nodes_plan(layout: Layout) -> Plan | None:
     """Return a plan explaining why the shards don't have the right nodes, or None."""
     shape = layout.shape
-    misplaced = [node for node in layout.present_nodes if not layout.is_active(node)]
+    misplaced = [node for node in layout.present_nodes if not layout.is_needed_by_shape(node)]
     misplaced = [node for node in misplaced if not layout.is_idle_spare(node)]
     misplaced += [shard.primary for shard in _surplus_shards(layout)]
     misplaced += [
-        shard.primary for shard in layout.kept_shards if len(shard.active_members) > shape.copies
+        shard.primary
+        for shard in layout.shards_to_keep
+        if len(shard.non_spare_members) > shape.nodes_per_shard
     ]
-    if (missing_count := shape.size - len(layout.active_names)) > 0:
+    if (missing_count := shape.node_count - len(layout.non_spare_names)) > 0:
         text = (
-            f"{shape.size} nodes are needed for {shape.description}; "
-            f"found {shape.size - missing_count}"
+            f"{shape.node_count} nodes are needed for {shape.description}; "
+            f"found {shape.node_count - missing_count}"
         )
         if retired := list(filter(layout.is_retired, layout.present_nodes)):
             text += f", not counting the retired {format_node_names(retired)}"
         return Plan(PlanState.NEEDS_NODES, text)
     misplaced += [
-        shard.primary for shard in layout.kept_shards if len(shard.active_members) < shape.copies
+        shard.primary
+        for shard in layout.shards_to_keep
+        if len(shard.non_spare_members) < shape.nodes_per_shard
     ]
-    if misplaced or len(layout.kept_shards) < shape.shards:
+    if misplaced or len(layout.shards_to_keep) < shape.shards:
         slotless_nodes_with_keys = [
             node
             for node in layout.present_nodes
@@ -482,10 +521,10 @@ def _primaries(shards: Iterable[Shard]) -> list[Primary]:
 
 
 def _plan_slot_rebalance(layout: Layout, view: PlannerInput) -> CandidatePlans:
-    counts = [len(shard.primary.slots) for shard in layout.kept_shards]
+    counts = [len(shard.primary.slots) for shard in layout.shards_to_keep]
     # In small shards, even an unavoidable difference of one slot exceeds the threshold.
     if max(counts) - min(counts) > 1:
-        primaries = _primaries(layout.kept_shards)
+        primaries = _primaries(layout.shards_to_keep)
         moves = plan_rebalance(primaries, use_empty_primaries=True, transfers_max=1).moves
         if moves:
             yield _plan_slot_move(layout, view, moves, "to rebalance the slots")
@@ -500,7 +539,7 @@ def _plan_slot_move(
     slots = SlotSet.of(
         islice(pair_slots, view.slots_per_step if source.report.has_many_keys else None)
     )
-    step = Step(StepKind.MOVE, source.node_id, pair[1:], slots, pair[1:])
+    step = Step(StepKind.MOVE_SLOTS, source.node_id, pair[1:], slots, pair[1:])
     count = "a slot" if len(slots) == 1 else f"{len(slots)} slots"
     reason = f"{source.label} moves {count} to {target.label} {why}"
     return Plan(PlanState.WORKING, reason, step)

@@ -29,13 +29,13 @@ class Shape(NamedTuple):
     replicas: int
 
     @property
-    def copies(self) -> int:
+    def nodes_per_shard(self) -> int:
         return self.replicas + 1
 
     @property
-    def size(self) -> int:
+    def node_count(self) -> int:
         """The number of nodes required."""
-        return self.shards * self.copies
+        return self.shards * self.nodes_per_shard
 
     @property
     def description(self) -> str:
@@ -80,20 +80,20 @@ def natural_sort_key(name: str) -> tuple[str | int, ...]:
     )
 
 
-class Presence(IntEnum):
+class NodeAvailability(IntEnum):
     """A node's availability, as observed by another node."""
 
     UP = 0
     #: Reachable, but hasn't sent its status. It may be running without `cluster-join`.
-    UNKNOWN = 1
+    STATUS_UNKNOWN = 1
     #: Loading, stopping, or unreachable for less than the node timeout.
-    AWAY = 2
+    BRIEFLY_UNAVAILABLE = 2
     #: Unresponsive for the node timeout.
-    SILENT = 3
+    UNRESPONSIVE = 3
     #: Unresponsive for longer than an election takes.
-    LONG_SILENT = 4
+    LONG_UNRESPONSIVE = 4
     #: Unresponsive for `cluster-replace-after`.
-    OVERDUE = 5
+    DUE_FOR_REPLACEMENT = 5
 
 
 class StepKind(Enum):
@@ -105,24 +105,24 @@ class StepKind(Enum):
     REASSIGN_SLOTS = "give-up"
     FORGET = "forget"
     #: A node becomes a replica of a primary.
-    FOLLOW = "follow"
+    REPLICATE = "follow"
     #: A replica and its primary swap roles.
     FAILOVER = "lead"
     #: A node leaves its shard, and becomes an empty primary.
-    DETACH = "detach"
-    MOVE = "move"
+    LEAVE_SHARD = "detach"
+    MOVE_SLOTS = "move"
     #: The primary of a durable shard removes a member. Members can't leave on their own.
-    RELEASE = "release"
+    RELEASE_MEMBER = "release"
     #: The primary of a durable shard with two members chooses its witness.
-    APPOINT = "appoint"
+    APPOINT_WITNESS = "appoint"
     #: A node leaves a durable shard that has no primary to release it, and no slots to protect.
-    ABANDON = "abandon"
+    LEAVE_LEADERLESS_SHARD = "abandon"
 
 
 class FailedStep(NamedTuple):
     """A kind of step that a node has attempted without success, and the reason."""
 
-    verb: StepKind
+    kind: StepKind
     reason: str
 
 
@@ -133,13 +133,13 @@ class DurableMembership(NamedTuple):
     member_ids: tuple[str, ...] = ()
     witness_id: str = ""
     #: Primary only: the replicas that aren't members and won't be added as members soon.
-    released_ids: tuple[str, ...] = ()
+    non_member_replica_ids: tuple[str, ...] = ()
     #: Primary only: the number of slots it serves, according to a committed shard record.
     slot_count: int = 0
     #: Whether the node has not heard from a primary of the shard for longer than an election takes.
     is_leaderless: bool = False
     #: Whether its log may be missing acknowledged writes, so it can't vote until it has caught up.
-    is_incomplete: bool = False
+    is_log_incomplete: bool = False
 
     @property
     def voter_ids(self) -> tuple[str, ...]:
@@ -150,12 +150,12 @@ class DurableMembership(NamedTuple):
 class NodeReport(NamedTuple):
     """The state that a node reports about itself."""
 
-    place: Location = Location()
+    location: Location = Location()
     #: Whether the node has all of its shard's data.
     is_in_sync: bool = False
     has_keys: bool = False
     #: Whether slots or roles are changing at this node.
-    is_busy: bool = False
+    is_changing_slots_or_role: bool = False
     #: Whether it has so many keys that moving them takes a while.
     has_many_keys: bool = False
     has_open_slots: bool = False
@@ -169,15 +169,15 @@ class NodeReport(NamedTuple):
     #: The approximate size of its data without compression, and how much of such data would fit.
     #: The limit is 0 if it is unknown. Both are 0 on a node that evicts keys or has no limit.
     used_bytes: int = 0
-    limit_bytes: int = 0
+    memory_limit_bytes: int = 0
     failed_step: FailedStep | None = None
     #: `cluster-durable-witness`, and the opposite of `cluster-replica-no-failover`.
     may_witness: bool = True
     may_be_promoted: bool = True
     #: False with `cluster-give-up never`.
-    may_give_up: bool = True
+    may_give_up_lost_data: bool = True
     #: Always empty. Fields are sent by position, and older versions used this one.
-    reserved: str = ""
+    unused_legacy_field: str = ""
     #: The newest file in which it has set keys aside, and the number of such files.
     set_aside_path: str = ""
     set_aside_count: int = 0
@@ -198,16 +198,16 @@ class Member(NamedTuple):
     #: The node's own ID if it is a primary.
     primary_id: str
     slots: SlotSet
-    presence: Presence
+    availability: NodeAvailability
     report: NodeReport = NodeReport()
     #: The replication offset, while its primary is silent.
-    offset: int = 0
+    replication_offset: int = 0
     #: Whether it votes in elections although it owns no slots (`cluster-replicas-vote`).
-    is_extra_voter: bool = False
+    is_voter_without_slots: bool = False
 
     @property
     def is_up(self) -> bool:
-        return self.presence is Presence.UP
+        return self.availability is NodeAvailability.UP
 
     @property
     def is_primary(self) -> bool:
@@ -216,7 +216,7 @@ class Member(NamedTuple):
     @property
     def is_in_sync(self) -> bool:
         """Whether the node is up and has all of its shard's data."""
-        return self.presence is Presence.UP and self.report.is_in_sync
+        return self.availability is NodeAvailability.UP and self.report.is_in_sync
 
     @property
     def label(self) -> str:
@@ -227,10 +227,10 @@ class Member(NamedTuple):
 class Step(NamedTuple):
     """An action that one node, the actor, performs on itself."""
 
-    verb: StepKind
+    kind: StepKind
     actor_id: str
     #: The primary to replace, follow or move slots to, or the nodes to forget, release or appoint.
-    node_ids: tuple[str, ...] = ()
+    target_node_ids: tuple[str, ...] = ()
     slots: SlotSet = SlotSet()
     #: The nodes whose consent is required in addition to a majority.
     required_consent_ids: tuple[str, ...] = ()
@@ -263,7 +263,7 @@ class Plan(NamedTuple):
     #: Idle spares: nodes that the shape doesn't need and that hold no data, so they can be removed.
     spare_ids: frozenset[str] = frozenset()
     #: The nodes that aren't up, excluding idle spares and nodes that are gone.
-    missing_ids: frozenset[str] = frozenset()
+    down_node_ids: frozenset[str] = frozenset()
     #: Whether a shard has no replica, although all active nodes are up and belong to shards.
     is_missing_replica: bool = False
     #: Whether a node other than an idle spare is down, or a shard has too few in-sync nodes.

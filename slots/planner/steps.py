@@ -33,14 +33,14 @@ def format_node_names(nodes: Sequence[Member]) -> str:
     )
 
 
-def plan_shard_change(
+def plan_move_node_to_shard(
     node: Member, reason: str, new_primary: Member | None, needs_consent_from: Iterable[Member]
 ) -> Plan:
     """Return the step in which a node follows a new primary, or becomes an empty primary."""
     if new_primary is None:
-        return plan_step(StepKind.DETACH, node, reason, needs_consent_from=needs_consent_from)
+        return plan_step(StepKind.LEAVE_SHARD, node, reason, needs_consent_from=needs_consent_from)
     return plan_step(
-        StepKind.FOLLOW,
+        StepKind.REPLICATE,
         node,
         reason,
         new_primary,

@@ -17,7 +17,7 @@ from clustrio.node.formats.rdb.lengths import encode_length, encode_string
 from clustrio.tools.admin import backup_storage, cli, consistent_snapshot
 from clustrio.tools.dev.workloads.backup import backup_and_restore, fill_cluster
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
 
 from ..support.admin_commands import flush_cluster, new_cluster, run_admin, slot_of
@@ -47,7 +47,13 @@ def set_rule(call: Call, rule: bytes):
 def shared_cluster() -> Iterator[LocalCluster]:
     options = {"cluster-databases": "4"}
     with LocalCluster(
-        2, 0, mode="processes", seed=1, node_timeout_ms=30_000, options=options, _internal=NO_RELAY
+        2,
+        0,
+        mode="processes",
+        seed=1,
+        node_timeout_ms=30_000,
+        options=options,
+        _internal=NO_RELAY_OPTIONS,
     ) as cluster:
         yield cluster
 
@@ -184,7 +190,7 @@ def test_backup_follows_failover_and_restore_rejects_missing_database(
 ) -> None:
     call_in_database(cluster.nodes[1], 3, "SET", "a", 3)
     run_admin("backup", cluster.nodes[0].address, tmp_path / "old").assert_exit_code()
-    with LocalCluster(1, 1, mode="processes", seed=1, _internal=NO_RELAY) as other:
+    with LocalCluster(1, 1, mode="processes", seed=1, _internal=NO_RELAY_OPTIONS) as other:
         primary, replica = other.nodes
         refused = run_admin("restore", primary.address, tmp_path / "old", "--yes").assert_exit_code(
             1
@@ -315,7 +321,7 @@ def test_restore_loads_values_larger_than_maxmemory_clients(
 
 
 def test_backup_records_cluster_id_and_replica_ids(tmp_path: Path) -> None:
-    with LocalCluster(1, 1, mode="processes", join=True, _internal=NO_RELAY) as cluster:
+    with LocalCluster(1, 1, mode="processes", join=True, _internal=NO_RELAY_OPTIONS) as cluster:
         primary, replica = sorted(cluster.nodes, key=lambda node: node.role)
         (row,) = (
             run_admin("backup", primary.address, tmp_path, "--json")
@@ -360,7 +366,7 @@ def test_restore_replays_extension_metadata_commands(tmp_path: Path) -> None:
     path.write_bytes(build_snapshot(metadata_field(b"RULES.SET", b"strict"), b"\x00\x01c\x01x"))
     options = {"extension": str(extension)}
     with LocalCluster(
-        1, 0, mode="processes", seed=1, options=options, _internal=NO_RELAY
+        1, 0, mode="processes", seed=1, options=options, _internal=NO_RELAY_OPTIONS
     ) as cluster:
         (node,) = cluster.nodes
         restored = run_admin("restore", node.address, path, "--yes", "--json").assert_exit_code()
@@ -499,7 +505,7 @@ def test_restore_fails_if_restored_keys_are_evicted(cluster: LocalCluster, tmp_p
 def test_backup_saves_keys_of_durable_shard(tmp_path: Path) -> None:
     options = {"cluster-durable": "yes", "appendonly": "yes"}
     with LocalCluster(
-        1, 0, mode="processes", seed=1, options=options, _internal=NO_RELAY
+        1, 0, mode="processes", seed=1, options=options, _internal=NO_RELAY_OPTIONS
     ) as cluster:
         (node,) = cluster.nodes
         node.call("SET", "a", 1)

@@ -6,7 +6,7 @@ import pytest
 
 from clustrio.tools.local.bootstrap import wait_until_ready
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
 
 from ..support.admin_commands import CLUSTER_KINDS, run_admin, unconfigured_nodes
@@ -53,7 +53,7 @@ def test_create_with_one_primary_warns_of_no_automatic_failover() -> None:
 
 def test_create_omits_failover_warning_for_durable_shard_of_three_nodes() -> None:
     options = {"cluster-durable": "yes", "appendonly": "yes"}
-    with LocalCluster(1, 2, formed=False, options=options, _internal=NO_RELAY) as cluster:
+    with LocalCluster(1, 2, formed=False, options=options, _internal=NO_RELAY_OPTIONS) as cluster:
         addresses = [node.address for node in cluster.nodes]
         three = run_admin("create", *addresses, "--replicas", 2, "--dry-run").assert_exit_code()
         assert "no automatic failover" not in three.out

@@ -47,7 +47,7 @@ def board(count: int = 6, primaries: int = 3, *, can_act: bool = False) -> Dashb
 def test_dashboard_fits_terminal_and_shows_nodes_summary_and_events(width: int, count: int) -> None:
     view = board(count, count // 2)
     view.events.extend(["12:00:00  node 4 was killed"] * 10)
-    lines = [strip_colors(line) for line in view.lines(width, 24)]
+    lines = [strip_colors(line) for line in view.render_lines(width, 24)]
     assert len(lines) <= 24
     assert max(map(len, lines)) <= width
     assert lines[0].split()[:4] == ["node", "address", "state", "slots"]
@@ -62,8 +62,8 @@ def test_dashboard_scrolls_to_keep_selected_node_visible() -> None:
     view = board(24, 12)
     for _ in range(30):
         view.handle_key("down")
-    assert view.selected == "127.0.0.1:7024"
-    assert any("127.0.0.1:7024" in line for line in view.lines(80, 12))
+    assert view.selected_address == "127.0.0.1:7024"
+    assert any("127.0.0.1:7024" in line for line in view.render_lines(80, 12))
 
 
 def test_dashboard_kill_key_targets_selected_node() -> None:
@@ -91,7 +91,7 @@ def test_dashboard_filter_applies_until_cleared_with_escape() -> None:
     for key in ["/", "r", "e", "p", "x", "backspace", "enter"]:
         view.handle_key(key)
     assert [each["number"] for each in view.visible_rows()] == [4, 5, 6]
-    assert any("filter: rep" in line for line in view.lines(80, 24))
+    assert any("filter: rep" in line for line in view.render_lines(80, 24))
     view.handle_key("escape")
     assert len(view.visible_rows()) == 6
 
@@ -99,16 +99,16 @@ def test_dashboard_filter_applies_until_cleared_with_escape() -> None:
 def test_dashboard_reports_unserved_slots_and_unreachable_nodes() -> None:
     view = Dashboard()
     view.update([row(1, health="down"), row(2), row(3)])
-    text = strip_colors("\n".join(view.lines(80, 24)))
+    text = strip_colors("\n".join(view.render_lines(80, 24)))
     assert "3 nodes, 10,923 of 16,384 slots served, 1 not ok" in text
     view.update([])
-    assert strip_colors(view.lines(80, 24)[1]) == "no node is reachable"
-    assert strip_colors(Dashboard().lines(80, 24)[1]) == "querying the nodes ..."
+    assert strip_colors(view.render_lines(80, 24)[1]) == "no node is reachable"
+    assert strip_colors(Dashboard().render_lines(80, 24)[1]) == "querying the nodes ..."
 
 
 def test_dashboard_omits_notes_that_do_not_fit_width() -> None:
-    view = Dashboard(notes=["the first", "and a longer one", "last"])
-    assert [strip_colors(view.lines(width, 24)[3]) for width in (80, 20)] == [
+    view = Dashboard(footer_notes=["the first", "and a longer one", "last"])
+    assert [strip_colors(view.render_lines(width, 24)[3]) for width in (80, 20)] == [
         "the first   and a longer one   last",
         "the first   last",
     ]
@@ -152,11 +152,11 @@ def test_dashboard_shows_full_planner_status_and_enables_planner_keys() -> None:
     view = board(can_act=True)
     view.handle_key("down")
     assert [view.handle_key("w"), view.handle_key("+")] == [None, None]
-    assert not any("shard" in line or "zone" in line for line in view.lines(80, 24))
+    assert not any("shard" in line or "zone" in line for line in view.render_lines(80, 24))
     reason = "node-1 is unreachable, and node-4 has not been elected; restart it, or use a takeover"
     view.plan = ClusterPlanReply("blocked", reason, 3, 1, warnings=("all copies are in one zone",))
     view.update([{**row(number), "zone": "zone-a"} for number in range(1, 7)])
-    lines = [strip_colors(line) for line in view.lines(80, 24)]
+    lines = [strip_colors(line) for line in view.render_lines(80, 24)]
     assert max(map(len, lines)) <= 80
     assert "zone-a" in lines[1]
     expected = (

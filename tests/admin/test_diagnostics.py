@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 
 from ..support.admin_commands import run_admin
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
     """A cluster whose first primary was killed and replaced by its replica."""
-    with LocalCluster(3, 1, node_timeout_ms=2000, _internal=NO_RELAY) as cluster:
+    with LocalCluster(3, 1, node_timeout_ms=2000, _internal=NO_RELAY_OPTIONS) as cluster:
         cluster.wait_for_failover(cluster.kill(1), 120)
         yield cluster
 
@@ -64,7 +64,7 @@ def test_check_advises_on_settings_that_delay_or_prevent_failover(cluster: Local
 
 
 def test_check_suggests_takeover_only_if_automatic_failover_is_impossible() -> None:
-    with LocalCluster(3, 1, _internal=NO_RELAY) as cluster:
+    with LocalCluster(3, 1, _internal=NO_RELAY_OPTIONS) as cluster:
         first, second, third, *_ = cluster.nodes
         for node in cluster.nodes:
             # Keep the cluster in the state that precedes the election.

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from clustrio.tools.admin.connection import Connection
-from clustrio.tools.admin.settings import Difference, find_differences, read_shared_items
+from clustrio.tools.admin.settings import Difference, find_differences, read_cluster_wide_config
 from clustrio.tools.common.wire import Reply
 from clustrio.tools.local.cluster import LocalCluster
 
@@ -72,7 +72,7 @@ class _ConfigStubConnection(Connection):
 
 def test_diff_ignores_node_specific_settings() -> None:
     own = {"port": "1", "daemonize": "yes", "databases": "16", "bio-cpulist": "1"}
-    found = read_shared_items(_ConfigStubConnection(**own, hz="10"), ["setting"])
+    found = read_cluster_wide_config(_ConfigStubConnection(**own, hz="10"), ["setting"])
     assert found == {"setting": {"hz": "10"}}
 
 

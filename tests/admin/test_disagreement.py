@@ -10,7 +10,7 @@ from clustrio.slots.address import Address
 from clustrio.slots.plan_moves import SlotMove
 from clustrio.tools.admin.connection import ConnectionOptions
 from clustrio.tools.admin.failures import AdminError
-from clustrio.tools.admin.screen import Screen
+from clustrio.tools.admin.screen import CommandOutput
 from clustrio.tools.admin.slot_announcements import make_owner_reannouncer
 from clustrio.tools.admin.topology import Cluster, TopologySignature
 from clustrio.tools.admin.waiting import wait_for_agreement
@@ -75,19 +75,19 @@ def test_wait_for_agreement_reannounces_slot_that_target_does_not_claim(
         for node in (source, first):
             node.call("CLUSTER", "SETSLOT", slot, "NODE", target.node_id)
         with Cluster(Address("127.0.0.1", first.port), ConnectionOptions()) as cluster:
-            screen = Screen(is_json=False)
+            screen = CommandOutput(is_json=False)
             with pytest.raises(AdminError, match=r"sees .* as a primary with"):
                 wait_for_agreement(cluster, 2.0, screen)
             moves = [SlotMove(slot, source.node_id, target.node_id)]
             wait_for_agreement(
                 cluster, 60.0, screen, make_owner_reannouncer(cluster, moves, screen)
             )
-            assert slot in cluster.by_id(target.node_id).line.slots
+            assert slot in cluster.by_id(target.node_id).nodes_line.slots
     assert re.search(r"re-announcing to \S+ the owner of 1 slot", capsys.readouterr().err)
 
 
 def test_non_tty_output_prints_one_line_per_short_wait(capsys: pytest.CaptureFixture[str]) -> None:
-    screen = Screen(is_json=False)
+    screen = CommandOutput(is_json=False)
     for reason in ("one", "two", "", "three"):
         screen.show_waiting(reason)
     assert capsys.readouterr().err == "  waiting: one\n  waiting: three\n"
@@ -96,7 +96,7 @@ def test_non_tty_output_prints_one_line_per_short_wait(capsys: pytest.CaptureFix
 def test_non_tty_output_prints_updated_reason_during_long_wait(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    screen = Screen(is_json=False)
+    screen = CommandOutput(is_json=False)
     for now_s, reason in ((0, "one"), (1, "two"), (4, "three"), (60, "three")):
         clock = SimpleNamespace(monotonic=lambda now_s=now_s: now_s)
         monkeypatch.setattr("clustrio.tools.admin.screen.time", clock)

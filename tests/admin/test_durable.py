@@ -11,7 +11,7 @@ from clustrio.tools.admin.dashboard import Dashboard
 from clustrio.tools.admin.durable import DurableShard, ObservedNode, durable_shards
 from clustrio.tools.admin.screen import strip_colors
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.state_files import RunningCluster
 from clustrio.tools.up.status import query_cluster_status
 
@@ -139,7 +139,7 @@ def test_top_shows_in_sync_count_and_missing_lease_of_durable_shards() -> None:
             row(3),
         ]
     )
-    lines = [strip_colors(line) for line in board.lines(160, 24)]
+    lines = [strip_colors(line) for line in board.render_lines(160, 24)]
     assert "copies" in lines[0]
     assert "3/3" in lines[1]
     assert "no lease" in lines[2]
@@ -150,14 +150,16 @@ def test_top_shows_in_sync_count_and_missing_lease_of_durable_shards() -> None:
 def cluster() -> Iterator[LocalCluster]:
     """One durable shard of three nodes."""
     options = {"cluster-durable": "yes", "appendonly": "yes"}
-    with LocalCluster(1, 2, options=options, _internal=NO_RELAY) as cluster:
+    with LocalCluster(1, 2, options=options, _internal=NO_RELAY_OPTIONS) as cluster:
         yield cluster
 
 
 @pytest.mark.slow
 def test_check_fails_while_durable_replica_waits_for_full_sync() -> None:
     options = {"cluster-durable": "yes", "appendonly": "yes"}
-    with LocalCluster(1, 0, mode="processes", options=options, _internal=NO_RELAY) as cluster:
+    with LocalCluster(
+        1, 0, mode="processes", options=options, _internal=NO_RELAY_OPTIONS
+    ) as cluster:
         (first,) = cluster.nodes
         first.call("SET", "key", "value")
         # No full sync can start while this snapshot is being written.
@@ -179,7 +181,9 @@ def test_check_fails_while_durable_replica_waits_for_full_sync() -> None:
 @pytest.mark.slow
 def test_check_hint_recovers_durable_shard_after_power_failure_of_all_nodes() -> None:
     options = {"cluster-durable": "yes", "appendonly": "yes"}
-    with LocalCluster(1, 2, mode="processes", options=options, _internal=NO_RELAY) as cluster:
+    with LocalCluster(
+        1, 2, mode="processes", options=options, _internal=NO_RELAY_OPTIONS
+    ) as cluster:
         first = cluster.nodes[0]
         first.call("SET", "key", "value")
         for node in cluster.nodes:
@@ -222,5 +226,5 @@ def test_check_and_status_explain_why_durable_shard_refuses_writes(cluster: Loca
     )
     assert "next: restart the missing nodes" in shown
     state = RunningCluster("default", 0, "", [node.port for node in cluster.nodes], 1)
-    (found,) = query_cluster_status(state).shards
+    (found,) = query_cluster_status(state).durable_shards
     assert found.text.startswith(expected_text)

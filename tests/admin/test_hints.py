@@ -19,11 +19,11 @@ from clustrio.tools.admin import cli
 from clustrio.tools.admin.connection import Connection, ConnectionOptions
 from clustrio.tools.admin.failures import AdminError
 from clustrio.tools.admin.moving import SlotMover
-from clustrio.tools.admin.options import command_line_with, parse_connection_options
+from clustrio.tools.admin.options import command_line_with_options, parse_connection_options
 from clustrio.tools.cli.cli import make_parser
 from clustrio.tools.common.tls import TlsSettings
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
 
 from ..support.admin_commands import Result, assert_keys_intact, new_cluster, slot_of, write_keys
@@ -85,7 +85,7 @@ def make_cluster(primaries: int, replicas: int = 0, *, formed: bool = True) -> L
         mode="processes",
         formed=formed,
         node_timeout_ms=_NODE_TIMEOUT_MS,
-        _internal=NO_RELAY,
+        _internal=NO_RELAY_OPTIONS,
     )
 
 
@@ -133,11 +133,14 @@ def test_admin_cli_hints_contain_no_hardcoded_command_lines() -> None:
 def test_hint_commands_keep_host_and_options_but_omit_password(options: list[str]) -> None:
     given = cli.make_subcommand_parser("check").parse_args(["[::2]:7000", *options])
     access = parse_connection_options(given)
-    for line in (access.command("check", Address("::2", 7000)), command_line_with(given)):
+    for line in (
+        access.hint_command_line("check", Address("::2", 7000)),
+        command_line_with_options(given),
+    ):
         assert "secret" not in line
         parsed = cli.make_subcommand_parser("check").parse_args(shell.split(line)[3:])
         assert (parsed.address, parse_connection_options(parsed)) == (["[::2]:7000"], access)
-    line = Connection(Address("::2", 7000), access).cli_command("PING")
+    line = Connection(Address("::2", 7000), access).hint_cli_command_line("PING")
     parsed = make_parser().parse_args(shell.split(line)[2:])
     parsed.address = []
     assert (parsed.host, parsed.port, parsed.command) == ("::2", 7000, ["PING"])
@@ -145,7 +148,9 @@ def test_hint_commands_keep_host_and_options_but_omit_password(options: list[str
 
 
 def test_hint_command_for_ip_address_passes_seed_hostname_as_sni() -> None:
-    access = ConnectionOptions(tls=TlsSettings()).for_seed(Address("cache.example", 7000))
+    access = ConnectionOptions(tls=TlsSettings()).with_seed_tls_hostname(
+        Address("cache.example", 7000)
+    )
     assert access.cli_options("10.0.0.1") == ["--tls", "--sni", "cache.example"]
     assert access.cli_options("cache.example") == ["--tls"]
     assert evolve(access, password="from the environment", tls=None).cli_options() == []
@@ -309,7 +314,7 @@ def test_hint_of_interrupted_reshard_moves_only_remaining_slots(
     before = len(target.myself().slots)
 
     def move_three(mover: SlotMover, *arguments: object) -> None:
-        if mover.moved.slots == 3:
+        if mover.stats.slots == 3:
             raise failure
         move_slot(mover, *arguments)  # type: ignore[arg-type]
 

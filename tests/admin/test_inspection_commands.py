@@ -10,7 +10,7 @@ import pytest
 import trustme
 
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.server_process import REDIS, ServerProcess
 
@@ -106,7 +106,7 @@ def test_cluster_info_does_not_double_count_keys_with_forwarding_enabled() -> No
         0,
         node_timeout_ms=LONG_NODE_TIMEOUT_MS,
         options={"cluster-forward": "yes"},
-        _internal=NO_RELAY,
+        _internal=NO_RELAY_OPTIONS,
     ) as forwarding:
         forwarding.client().set("key", "value")
         assert "1 key" in run_admin("info", forwarding.nodes[0].address).assert_exit_code().out

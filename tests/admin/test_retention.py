@@ -60,5 +60,5 @@ def test_prune_protects_last_backup_before_data_loss_or_cluster_change(
         BACKUP_NAMES[len(manifests) - 1],
         [BACKUP_NAMES[index] for index in protected],
     )
-    assert sorted(prune_backups(Directory(tmp_path), 1, latest).protected) == expected
+    assert sorted(prune_backups(Directory(tmp_path), 1, latest).kept_backup_reasons) == expected
     assert sorted(path.name for path in tmp_path.iterdir()) == [*expected, latest]

@@ -180,10 +180,10 @@ def test_data_browser_reads_values_for_compression_estimate_only_on_click(
 ) -> None:
     fill(client, set_json_command)
     with BrowseServer(view) as port, Browser() as browser:
-        browser.open(port.page)
+        browser.open(port.page_url)
         wait_for_text(browser, "#gain", "Would compression help?")
         assert not info_field(client, "commandstats", "cmdstat_getrange")
         browser.evaluate("document.querySelector('#compression button').click()")
         wait_for_text(browser, "#gain", "times as many keys")
         wait_for_text(browser, "#compression", "Key names and overhead")
-        assert browser.problems == []
+        assert browser.page_errors == []

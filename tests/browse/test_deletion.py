@@ -68,7 +68,7 @@ def test_delete_by_pattern_requires_unlocked_view_and_current_preview(
 def test_delete_by_pattern_preview_stops_at_key_limit(
     view: DataView, client: LocalConnection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(deletion, "_KEYS_MAX", 10)
+    monkeypatch.setattr(deletion, "_PREVIEW_KEYS_MAX", 10)
     client.call("MSET", *(part for number in range(2000) for part in (f"job:{number}", 1)))
     found = preview_deletion(view, "job:*")
     assert not found["is_complete"]

@@ -55,21 +55,21 @@ def browser() -> Iterator[Browser]:
 @pytest.fixture
 def page(browser: Browser, view: DataView) -> Iterator[Browser]:
     with BrowseServer(view) as port:
-        browser.problems.clear()
-        browser.open(port.page)
+        browser.page_errors.clear()
+        browser.open(port.page_url)
         wait_for_text(browser, "#keys", "All keys")
         yield browser
-        assert browser.problems == []
+        assert browser.page_errors == []
         open_blank_page(browser)
 
 
 def open_blank_page(browser: Browser) -> None:
     browser.open("about:blank")
-    browser.wait("location.href === 'about:blank'")
+    browser.wait_until_truthy("location.href === 'about:blank'")
 
 
 def wait_for_text(browser: Browser, selector: str, text: str) -> None:
-    browser.wait(
+    browser.wait_until_truthy(
         f"document.querySelector({json.dumps(selector)})?.textContent.replace(/\\s+/g, ' ')"
         f".includes({json.dumps(text)})"
     )
@@ -164,12 +164,14 @@ def test_data_browser_abbreviates_long_key_names_and_deletes_by_pattern(browser:
         client.mset({f"{name}:{n}": "x" * 500 for name in ("user", "cart") for n in range(80)})
         view = DataView([Address("127.0.0.1", server.port)], CONNECTION_OPTIONS)
         with contextlib.closing(view), BrowseServer(view) as port:
-            browser.open(port.page)
+            browser.open(port.page_url)
             wait_for_text(browser, "#legend", "Counted: 220 keys")
             for width in (390, 1440):
                 browser.resize(width, 900)
                 # Unlike textContent, innerText omits hidden elements.
-                browser.wait(rf"/sessions[^]*KB/.test(document.querySelector('{tile}')?.innerText)")
+                browser.wait_until_truthy(
+                    rf"/sessions[^]*KB/.test(document.querySelector('{tile}')?.innerText)"
+                )
             search_for(browser, f"{prefix}*")
             wait_for_text(browser, "#headline", "matches 60 keys.")
             wait_for_text(browser, "#keys", f"All start with {prefix}")
@@ -194,7 +196,7 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
         mode="processes",
         server=server,
         node_timeout_ms=2000,
-        _internal=InternalOptions(reports=True, direct_clients=True),
+        _internal=InternalOptions(reports_gossip_events=True, clients_bypass_relay=True),
     ) as cluster:
         cluster.wait_for_ok()
         with cluster.client() as client, client.pipeline() as pipeline:
@@ -212,8 +214,8 @@ def test_data_browser_reports_dead_primary_and_switches_to_promoted_replica(
     (replica,) = cluster.replicas_of(primary)
     cluster.wait_for(lambda: replica.call("DBSIZE") == primary.call("DBSIZE"))
     with ControlPort(cluster) as control:
-        browser.open(control.address.page)
-        browser.wait("document.querySelector('#views')?.hidden === false")
+        browser.open(control.address.page_url)
+        browser.wait_until_truthy("document.querySelector('#views')?.hidden === false")
         activate_with_keyboard(browser, "Data")
         wait_for_text(browser, "#headline", "user:*:cart fills")
         wait_for_text(browser, "#legend", "Counted: 300 keys")
@@ -245,8 +247,8 @@ def assert_page_is_accessible(browser: Browser, directory: Path) -> None:
         browser.resize(width, 900)
         browser.emulate_media(prefers_color_scheme=scheme, prefers_reduced_motion="reduce")
         browser.evaluate(f"location.hash = '{fragment}'")
-        browser.wait(f"document.querySelector('{selector}')")
-        browser.wait(f"document.documentElement.scrollWidth === {width}")
+        browser.wait_until_truthy(f"document.querySelector('{selector}')")
+        browser.wait_until_truthy(f"document.documentElement.scrollWidth === {width}")
         # All rows have the same markup, and axe-core is slow, so only keep the first one.
         browser.evaluate("document.querySelectorAll('#keys a + a').forEach(row => row.remove())")
         assert browser.evaluate(f"window.axe ? {ACCESSIBILITY_CHECK_SCRIPT} : []") == []

@@ -12,7 +12,7 @@ from clustrio.tools.admin.failures import AdminError
 from clustrio.tools.browse.nodes import Node, NodePool
 
 FIRST_ADDRESS, SECOND_ADDRESS = Address("10.0.0.1", 7000), Address("10.0.0.2", 7000)
-GET = ("GET", "key")
+GET_COMMAND = ("GET", "key")
 
 
 def make_redirecting_nodes(
@@ -25,10 +25,10 @@ def make_redirecting_nodes(
         contacted.append(node.address)
         if node.address == FIRST_ADDRESS:
             return [hiredis.ReplyError(redirect)]
-        assert [tuple(each) for each in commands] == [("ASKING",), GET]
+        assert [tuple(each) for each in commands] == [("ASKING",), GET_COMMAND]
         return [b"OK", b"value"]
 
-    monkeypatch.setattr(Node, "replies", replies)
+    monkeypatch.setattr(Node, "call_pipeline", replies)
     monkeypatch.setattr("clustrio.tools.browse.nodes.NodePool._read_topology_from", lambda *_: None)
     nodes = NodePool([FIRST_ADDRESS, SECOND_ADDRESS], ConnectionOptions())
     nodes.members = [Node(FIRST_ADDRESS, nodes, 1)]
@@ -37,12 +37,12 @@ def make_redirecting_nodes(
 
 def test_data_browser_follows_ask_redirect_to_known_node(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes, contacted = make_redirecting_nodes(monkeypatch, f"ASK 12539 {SECOND_ADDRESS}")
-    assert nodes.send_to_owner(b"key", [GET])[1] == [b"value"]
+    assert nodes.send_to_owner(b"key", [GET_COMMAND])[1] == [b"value"]
     assert contacted == [FIRST_ADDRESS, SECOND_ADDRESS]
 
 
 def test_data_browser_refuses_redirect_to_unknown_address(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes, contacted = make_redirecting_nodes(monkeypatch, "MOVED 12539 attacker.example:7000")
     with pytest.raises(AdminError, match="does not serve this key"):
-        nodes.send_to_owner(b"key", [GET])
+        nodes.send_to_owner(b"key", [GET_COMMAND])
     assert set(contacted) == {FIRST_ADDRESS}

@@ -152,7 +152,7 @@ def test_data_browser_throttles_more_when_node_has_other_traffic(
     view: DataView, client: LocalConnection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     passed_s = [1000.0]
-    replies = nodes.Node.replies
+    replies = nodes.Node.call_pipeline
 
     def take_a_while(node: nodes.Node, commands: list[Any]) -> object:
         passed_s.append(0.01 * len(commands))
@@ -168,7 +168,7 @@ def test_data_browser_throttles_more_when_node_has_other_traffic(
 
     clock = SimpleNamespace(monotonic=lambda: sum(passed_s), sleep=passed_s.append)
     monkeypatch.setattr(nodes, "time", clock)
-    monkeypatch.setattr(nodes.Node, "replies", take_a_while)
+    monkeypatch.setattr(nodes.Node, "call_pipeline", take_a_while)
     with contextlib.closing(nodes.Node(address_of(client), view.nodes, 1)) as node:
         assert seconds_for_batches(0) < 3
         assert seconds_for_batches(2) > 18

@@ -16,13 +16,13 @@ class FakeWire:
         ](99)
 
     @classmethod
-    def use(cls, monkeypatch: pytest.MonkeyPatch) -> None:
+    def install(cls, monkeypatch: pytest.MonkeyPatch) -> None:
         """Make the cache use this class for all new connections."""
 
         async def connected(host: str, port: int, tls: object) -> FakeWire:
             return cls()
 
-        monkeypatch.setattr(links, "connected", connected)
+        monkeypatch.setattr(links, "connect_tcp", connected)
 
     def queue_reply(self, data: bytes, after_s: float = 0) -> None:
         self._reply_sender.send_nowait((trio.current_time() + after_s, data))

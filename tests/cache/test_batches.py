@@ -86,5 +86,5 @@ async def test_batch_load_waits_for_pending_cache_lookups(
 
     async with trio.open_nursery() as nursery:
         for id in range(5):
-            nursery.start_soon(batches.find, id, find)
+            nursery.start_soon(batches.look_up_while_batch_waits, id, find)
     assert requested_batches == [[0, 1, 2, 3]]

@@ -3,7 +3,7 @@
 import anyio
 import pytest
 
-from clustrio.tools.dev.bench.cache import measure_stampede, takeover
+from clustrio.tools.dev.bench.cache import measure_loader_crash_recovery, measure_stampede
 from clustrio.tools.dev.bench.cache_faults import measure_fencing, measure_lost_writes
 from clustrio.tools.dev.bench.cache_locks import measure_lock_handover
 from clustrio.tools.dev.workloads.cache_libraries import LIBRARIES
@@ -16,7 +16,7 @@ def test_stampede_benchmark_counts_one_load_for_all_clients() -> None:
 
 
 def test_cache_benchmark_measures_takeover_time_after_loader_process_dies() -> None:
-    assert takeover(LIBRARIES[0])["takeover, ms"] > 0
+    assert measure_loader_crash_recovery(LIBRARIES[0])["takeover, ms"] > 0
 
 
 def test_cache_benchmark_loses_no_confirmed_writes_when_primary_is_killed() -> None:

@@ -11,8 +11,8 @@ import trio
 
 from clustrio import ABSENT, Absent, Cache
 from clustrio.tools.cache.blocking import BlockingCache
+from clustrio.tools.cache.cache_state import CacheState
 from clustrio.tools.cache.errors import CacheError, LockTimeoutError
-from clustrio.tools.cache.open_cache import OpenCache
 
 from ..support.servers import start_clustrio
 from ..support.waiting import wait_for
@@ -184,7 +184,7 @@ def test_blocking_cache_restarts_crashed_event_loop() -> None:
             raise RuntimeError("a defect in the cache")
 
         async def start() -> None:
-            cache._loop._open_cache.start(crash)
+            cache._loop._cache_state.start_background_task(crash)
 
         def answers() -> bool:
             with suppress(CacheError):
@@ -202,9 +202,9 @@ def test_blocking_cache_raises_error_if_event_loop_fails_to_start(
 ) -> None:
     with Cache("redis://127.0.0.1:1").blocking as cache:
 
-        async def fail(self: OpenCache) -> None:
+        async def fail(self: CacheState) -> None:
             raise OSError("too many open files")
 
-        monkeypatch.setattr(OpenCache, "__aenter__", fail)
+        monkeypatch.setattr(CacheState, "__aenter__", fail)
         with pytest.raises(OSError, match="too many"):
             cache.invalidate_tag("t")

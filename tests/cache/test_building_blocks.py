@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from clustrio import Cache
 from clustrio.node.sources.durations import Duration, duration_to_ms
 from clustrio.tools.cache.entries import (
-    TOKEN_BYTES,
+    WRITE_TOKEN_BYTES,
     EntryBody,
     EntryKind,
     compress_payload,
@@ -24,13 +24,13 @@ from clustrio.tools.cache.entries import (
     parse_entry_untrusted,
 )
 from clustrio.tools.cache.keys import KeyTemplate
-from clustrio.tools.cache.leases import NodeLeases, ScriptLeases
+from clustrio.tools.cache.leases import NativeLeaseCommands, ScriptLeaseCommands
 from clustrio.tools.cache.servers import parse_url
 from clustrio.tools.cache.tracking import KeyWatches, LocalCopies
 
 from .polling import identity
 
-TOKEN = b"t" * TOKEN_BYTES
+TOKEN = b"t" * WRITE_TOKEN_BYTES
 
 
 @pytest.mark.parametrize(
@@ -123,7 +123,7 @@ def test_cache_entry_derives_age_and_freshness_from_remaining_ttl() -> None:
     )
     data = pack_entry(EntryKind.VALUE, TOKEN, body)
     fresh = parse_entry_untrusted(data, 12_000)
-    assert (fresh.kind, fresh.token, fresh.age_ms, fresh.fresh_ms) == (
+    assert (fresh.kind, fresh.write_token, fresh.age_ms, fresh.remaining_fresh_ms) == (
         EntryKind.VALUE,
         TOKEN,
         3_000,
@@ -131,7 +131,7 @@ def test_cache_entry_derives_age_and_freshness_from_remaining_ttl() -> None:
     )
     assert not fresh.is_leased
     stale = parse_entry_untrusted(data, 4_000)
-    assert stale.fresh_ms < 0
+    assert stale.remaining_fresh_ms < 0
 
 
 def test_cache_entry_refresh_lease_expires_at_stored_remaining_ttl() -> None:
@@ -170,7 +170,7 @@ def test_corrupt_compressed_cache_value_raises_decode_error(data: bytes) -> None
 def test_early_refresh_starts_sooner_for_slow_loaders() -> None:
     def is_due(load_ms: int, left_ms: int, draw: float) -> bool:
         entry = parse_entry_untrusted(
-            pack_entry(EntryKind.VALUE, TOKEN, EntryBody(load_ms=load_ms)), left_ms
+            pack_entry(EntryKind.VALUE, TOKEN, EntryBody(load_duration_ms=load_ms)), left_ms
         )
         return entry.should_refresh_early(draw, 1.0)
 
@@ -182,7 +182,8 @@ def test_early_refresh_starts_sooner_for_slow_loaders() -> None:
 
 def test_native_and_script_load_leases_have_same_duration() -> None:
     leases = [
-        kind.take(b"k", None, TOKEN, is_refresh=False)[0] for kind in (NodeLeases(), ScriptLeases())
+        kind.acquire_commands(b"k", None, TOKEN, is_refresh=False)[0]
+        for kind in (NativeLeaseCommands(), ScriptLeaseCommands())
     ]
     assert leases[0].duration_ms == leases[1].duration_ms
 
@@ -194,19 +195,19 @@ def test_local_copy_is_dropped_on_watched_key_change_or_expiry() -> None:
     now = 0.0
     watches = KeyWatches()
     copies = LocalCopies(10.0, 2, clock=lambda: now)
-    key, tag = watches.on(b"key"), watches.on(b"tag")
-    copies.keep("a", 1, 99.0, [key, tag])
-    copies.keep("b", 2, 5.0, [key])
+    key, tag = watches.watch_key(b"key"), watches.watch_key(b"tag")
+    copies.store("a", 1, 99.0, [key, tag])
+    copies.store("b", 2, 5.0, [key])
     now = 4.9
     assert copies.find("a") is not None
     assert copies.find("b") is not None
     now = 5.0
     assert copies.find("b") is None
-    watches.changed(b"other")
+    watches.notify_changed(b"other")
     assert copies.find("a") is not None
-    watches.changed(b"tag")
+    watches.notify_changed(b"tag")
     assert copies.find("a") is None
-    copies.keep("a", 1, 99.0, [key])
+    copies.store("a", 1, 99.0, [key])
     now = 15.0
     assert copies.find("a") is None
 
@@ -214,21 +215,21 @@ def test_local_copy_is_dropped_on_watched_key_change_or_expiry() -> None:
 def test_local_copy_is_discarded_if_key_changed_before_it_was_stored() -> None:
     watches = KeyWatches()
     copies = LocalCopies(10.0, 2)
-    watch = watches.on(b"key")
-    watches.changed(b"key")
-    copies.keep("a", 1, 99.0, [watch])
+    watch = watches.watch_key(b"key")
+    watches.notify_changed(b"key")
+    copies.store("a", 1, 99.0, [watch])
     assert copies.find("a") is None
-    watch = watches.on(b"key")
-    copies.keep("a", 1, 99.0, [watch])
+    watch = watches.watch_key(b"key")
+    copies.store("a", 1, 99.0, [watch])
     assert copies.find("a") is not None
-    watches.changed(None)
+    watches.notify_changed(None)
     assert copies.find("a") is None
 
 
 def test_local_copies_evict_oldest_beyond_capacity() -> None:
     copies = LocalCopies(10.0, 2)
     for number in range(5):
-        copies.keep(number, number, 9.0, [])
+        copies.store(number, number, 9.0, [])
     assert [copies.find(number) is not None for number in range(5)] == [False] * 3 + [True] * 2
 
 

@@ -30,7 +30,7 @@ class Shop:
     #: The cache of another process.
     other_cache: Cache
 
-    def stored(self, id: int) -> object:
+    def cached_price(self, id: int) -> object:
         return self.other_cache.blocking.get(self.price.key(id))
 
 
@@ -39,7 +39,7 @@ def shop(
     url: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Shop]:
     # A busy machine must not look like a transaction that takes too long.
-    monkeypatch.setattr(transactions, "_COMMIT_TIMEOUT_S", 600)
+    monkeypatch.setattr(transactions, "_COMMIT_WAIT_TIMEOUT_S", 600)
     name = "".join(filter(str.isalnum, request.node.name))
     model = new_model(name)
     with Cache(url, timeout="1m") as cache, Cache(url, timeout="1m") as other:
@@ -63,8 +63,8 @@ def test_value_loaded_in_django_transaction_is_cached_only_after_commit(shop: Sh
         with transaction.atomic():
             shop.model.objects.create(id=id, price=30)
             assert shop.price(id) == 30
-            assert shop.stored(id) is None
-        return shop.stored(id) == 30
+            assert shop.cached_price(id) is None
+        return shop.cached_price(id) == 30
 
     # On a busy machine, a lease may expire before it's renewed.
     assert any(map(is_stored_by_the_commit, range(10)))
@@ -74,7 +74,7 @@ def test_long_django_transaction_does_not_block_other_cache_callers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     configure_django()
-    monkeypatch.setattr(transactions, "_COMMIT_TIMEOUT_S", 0)
+    monkeypatch.setattr(transactions, "_COMMIT_WAIT_TIMEOUT_S", 0)
     with Cache("memory:", timeout="1m") as cache, ThreadPoolExecutor(1) as pool:
 
         @cache.of(ttl="1h")
@@ -91,7 +91,7 @@ def test_slow_django_commit_reloads_in_background_only_with_early_refresh(
     monkeypatch: pytest.MonkeyPatch, early_refresh: int
 ) -> None:
     configure_django()
-    monkeypatch.setattr(transactions, "_COMMIT_TIMEOUT_S", 0)
+    monkeypatch.setattr(transactions, "_COMMIT_WAIT_TIMEOUT_S", 0)
     refreshes = []
     with Cache("memory:", timeout="1m") as cache:
 
@@ -102,7 +102,7 @@ def test_slow_django_commit_reloads_in_background_only_with_early_refresh(
         async def refresh(*args: object) -> None:
             refreshes.append(args)
 
-        monkeypatch.setattr(value._cached, "_refresh", refresh)
+        monkeypatch.setattr(value._async_cached_function, "_refresh", refresh)
         with transaction.atomic():
             value()
             # Another request gives the event loop time to give up on the commit.
@@ -116,7 +116,7 @@ def test_values_loaded_in_rolled_back_django_transaction_are_not_cached(shop: Sh
         shop.model.objects.create(id=5, price=30)
         assert shop.price(5) == 30
         assert shop.price.get_many([5, 6]) == {5: 30, 6: ABSENT}
-    assert shop.stored(5) is None
+    assert shop.cached_price(5) is None
     assert shop.price.get_many([5]) == {5: ABSENT}
 
 
@@ -133,17 +133,17 @@ def test_value_invalidated_before_django_commit_is_not_cached(shop: Shop) -> Non
     with transaction.atomic():
         assert shop.price(5) == 30
         shop.other_cache.blocking.invalidate(shop.price.key(5))
-    assert shop.stored(5) is None
+    assert shop.cached_price(5) is None
 
 
 def test_cached_function_shows_uncommitted_change_only_to_own_transaction(shop: Shop) -> None:
     shop.price.invalidate_on_commit(shop.model)
     product = shop.model.objects.create(id=5, price=30)
-    wait_for(lambda: shop.price(5) == shop.stored(5) == 30)
+    wait_for(lambda: shop.price(5) == shop.cached_price(5) == 30)
     with transaction.atomic():
         product.price = 25
         product.save()
-        assert (shop.price(5), shop.stored(5)) == (25, 30)
+        assert (shop.price(5), shop.cached_price(5)) == (25, 30)
     assert shop.price(5) == 25
     product.delete()
     assert shop.price.get_many([5]) == {5: ABSENT}
@@ -158,7 +158,7 @@ def test_write_through_in_rolled_back_django_transaction_is_not_cached(shop: Sho
     shop.model.objects.create(id=5, price=30)
     with rolled_back():
         shop.price.set(5, 25)
-        assert (shop.price(5), shop.stored(5)) == (25, None)
+        assert (shop.price(5), shop.cached_price(5)) == (25, None)
     assert shop.price(5) == 30
 
 
@@ -179,7 +179,7 @@ def test_cached_values_do_not_leak_between_django_testcase_methods(shop: Shop) -
 
     result = unittest.defaultTestLoader.loadTestsFromTestCase(Prices).run(unittest.TestResult())
     assert (result.testsRun, result.errors, result.failures) == (2, [], [])
-    assert shop.stored(5) is None
+    assert shop.cached_price(5) is None
 
 
 def test_cache_refresh_keeps_callers_django_language_and_time_zone() -> None:

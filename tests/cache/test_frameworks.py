@@ -137,7 +137,7 @@ def test_cached_object_with_invalid_signature_is_treated_as_missing(
 ) -> None:
     theirs, ours = (ObjectStore((url,), "signed", secret) for secret in ("theirs", "ours"))
     theirs.set("k", ["object"], None)
-    theirs._run("short", lambda name: ["SET", name, "x"])
+    theirs._call_blocking("short", lambda name: ["SET", name, "x"])
     assert ours.get("k", "default") == "default"
     assert ours.get_many(["k", "short"]) == {}
     assert len(caplog.records) == 1
@@ -158,7 +158,7 @@ def test_cached_objects_stay_readable_after_secret_key_rotation(url: str) -> Non
 def test_signed_object_copied_to_another_key_is_rejected(url: str) -> None:
     objects = ObjectStore((url,), "sessions", "a secret")
     objects.set("admin", {"user": 1}, None)
-    stolen = objects._run("admin", lambda name: ["GET", name])
+    stolen = objects._call_blocking("admin", lambda name: ["GET", name])
     assert isinstance(stolen, bytes)
-    objects._run("guest", lambda name: ["SET", name, stolen])
+    objects._call_blocking("guest", lambda name: ["SET", name, stolen])
     assert objects.get("guest") is None

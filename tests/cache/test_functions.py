@@ -11,7 +11,7 @@ import trio
 
 from clustrio import ABSENT, Absent, Cache
 from clustrio.node.client.channel import Command
-from clustrio.tools.cache.entries import TOKEN_BYTES, EntryBody, EntryKind, pack_entry
+from clustrio.tools.cache.entries import WRITE_TOKEN_BYTES, EntryBody, EntryKind, pack_entry
 from clustrio.tools.cache.errors import (
     CacheError,
     ForeignValueError,
@@ -326,11 +326,13 @@ async def test_invalidate_tag_during_load_discards_loaded_value(url: str) -> Non
 async def test_tagged_value_is_still_cached_after_server_clock_goes_backward(cache: Cache) -> None:
     value = cache.of("past:{id}", ttl="1m", tags=["past"])(identity)
     await cache.invalidate_tag("past")
-    generation = await cache._open_cache.store.tag_generation("past", is_tracked=False)
+    generation = await cache._cache_state.store.tag_generation("past", is_tracked=False)
     assert isinstance(generation, bytes)
     # By the clock of the server, the tag will be invalidated in the year 2286.
     later = b"i9999999999" + generation[11:]
-    await cache._open_cache.store.change(b"tag:past", ["SET", b"tag:past", later])
+    await cache._cache_state.store.write_and_invalidate_local(
+        b"tag:past", ["SET", b"tag:past", later]
+    )
     # On a busy machine, the cache may be unable to rule out a concurrent invalidation and discard
     # the load.
     with trio.fail_after(60):
@@ -395,20 +397,22 @@ async def test_cached_value_of_wrong_type_is_reloaded(cache: Cache, other: Cache
 @pytest.mark.parametrize("kind", [EntryKind.VALUE, EntryKind.FAILED])
 async def test_undecodable_cache_entry_is_reloaded(cache: Cache, kind: EntryKind) -> None:
     text = msgspec.Raw(b"\xa1\xff")  # not UTF-8
-    entry = pack_entry(kind, bytes(TOKEN_BYTES), EntryBody(ttl_ms=60_000, payload=text))
+    entry = pack_entry(kind, bytes(WRITE_TOKEN_BYTES), EntryBody(ttl_ms=60_000, payload=text))
 
     @cache.of("unreadable:{id}", ttl="1m")
     async def value(id: int) -> str:
         return "new"
 
     command: Command = ["SET", value.key(1), entry, "PX", 60_000]
-    await cache._open_cache.store.change(value.key(1).encode(), command)
+    await cache._cache_state.store.write_and_invalidate_local(value.key(1).encode(), command)
     assert await value(1) == "new"
 
 
 async def test_cache_tag_still_works_if_its_key_holds_unrelated_value(cache: Cache) -> None:
     tag = b"tag:foreign"
-    await cache._open_cache.store.change(tag, ["SET", tag, "ice cream is no generation"])
+    await cache._cache_state.store.write_and_invalidate_local(
+        tag, ["SET", tag, "ice cream is no generation"]
+    )
     value = cache.of("tagged:{id}", ttl="1m", tags=["foreign"])(identity)
     assert await value(1) == 1
     assert source_without_age(await value.explain(1)) == "fresh"
@@ -428,7 +432,9 @@ async def test_cache_misuse_raises_descriptive_errors(url: str) -> None:
             await own(1)
         with pytest.raises(CacheError, match="already open"):
             await cache.__aenter__()
-        await cache._open_cache.store.change(b"mistake:2", ["SET", "mistake:2", "foreign"])
+        await cache._cache_state.store.write_and_invalidate_local(
+            b"mistake:2", ["SET", "mistake:2", "foreign"]
+        )
         with pytest.raises(ForeignValueError, match="mistake:2"):
             await own(2)
     with pytest.raises(ValueError, match="does not include name"):

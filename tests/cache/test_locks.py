@@ -41,7 +41,7 @@ async def acquire_and_release(cache: Cache, name: str, **options: Any) -> None:
 async def wait_for_lock_waiters(cache: Cache, name: str, count: int) -> None:
     """Wait until `count` callers are waiting for a lock."""
     queue = lock_keys(name)[2]
-    while await cache._open_cache.store.call(queue, ["LLEN", queue]) != count:
+    while await cache._cache_state.store.call(queue, ["LLEN", queue]) != count:
         await trio.lowlevel.checkpoint()
 
 
@@ -68,7 +68,7 @@ async def test_lock_is_exclusive_and_fencing_tokens_increase(url: str) -> None:
 
 
 async def test_lock_waiters_do_not_poll_server(cache: Cache, other: Cache) -> None:
-    store = cache._open_cache.store
+    store = cache._cache_state.store
     calls = 0
     call = store.call
 
@@ -90,7 +90,7 @@ async def test_lock_waiters_do_not_poll_server(cache: Cache, other: Cache) -> No
 async def test_lock_waiters_acquire_in_fifo_order(url: str) -> None:
     order: list[int] = []
     async with Cache(url, timeout="1m") as first, Cache(url, timeout="1m") as second:
-        notify_changed = second._open_cache.store.watches.changed
+        notify_changed = second._cache_state.store.key_watches.notify_changed
 
         async def wait(number: int) -> None:
             async with (first, second)[number % 2].lock("turns", lease="1h"):
@@ -140,7 +140,7 @@ async def test_lock_is_not_granted_to_disconnected_waiter(url: str) -> None:
             await cache.lock("inherited", lease="1h").__aenter__()
 
     async with Cache(url, timeout="1m") as holder, Cache(url, timeout="1m") as other:
-        call = holder._open_cache.store.call
+        call = holder._cache_state.store.call
         with trio.fail_after(60):
             async with trio.open_nursery() as nursery, holder.lock("inherited", lease="1h"):
                 with trio.CancelScope(shield=True):
@@ -148,9 +148,9 @@ async def test_lock_is_not_granted_to_disconnected_waiter(url: str) -> None:
                         nursery.start_soon(wait, dying)
                         await wait_for_lock_waiters(holder, "inherited", 1)
                         # As if its process had been killed.
-                        dying._open_cache.store.close()
+                        dying._cache_state.store.close()
                         nursery.cancel_scope.cancel()
-                        channel = dying._open_cache.store.watches.channel
+                        channel = dying._cache_state.store.key_watches.pubsub_channel
                     lock = lock_keys("inherited")[0]
                     while await call(lock, ["PUBSUB", "NUMSUB", channel]) != [channel, 0]:
                         await trio.lowlevel.checkpoint()
@@ -167,7 +167,7 @@ async def test_closing_cache_releases_locks_held_by_background_tasks(url: str) -
                     is_held.set()
                     await trio.sleep_forever()
 
-            cache._open_cache.start(hold)
+            cache._cache_state.start_background_task(hold)
             await is_held.wait()
         await acquire_and_release(other, "background", wait="1m")
 
@@ -185,7 +185,7 @@ async def test_losing_lock_cancels_block_with_lock_lost_error(cache: Cache) -> N
     async def hold() -> None:
         async with cache.lock("lost", lease="300ms"):
             key = lock_keys("lost")[0]
-            await cache._open_cache.store.change(key, ["DEL", key])
+            await cache._cache_state.store.write_and_invalidate_local(key, ["DEL", key])
             await trio.sleep_forever()
 
     with pytest.raises(LockLostError, match="'lost'"):
@@ -241,7 +241,7 @@ async def test_lock_lease_counts_from_grant_time_not_from_notification(
     lease_s: float,
     fence: int,
 ) -> None:
-    DelayedGrantWire.use(monkeypatch)
+    DelayedGrantWire.install(monkeypatch)
     async with Cache("redis://slow") as cache:
         requested_at = trio.current_time()
         lock = cache.lock("job", lease=lease_s)
@@ -255,7 +255,7 @@ async def test_lock_lease_counts_from_grant_time_not_from_notification(
 async def test_lock_holder_is_cancelled_before_unrenewed_lease_expires(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock, timeout_s: float
 ) -> None:
-    SilentAfterGrantWire.use(monkeypatch)
+    SilentAfterGrantWire.install(monkeypatch)
     async with Cache("redis://dying", timeout=timeout_s) as cache:
 
         async def hold() -> None:
@@ -311,9 +311,9 @@ async def test_lock_release_during_outage_is_retried_when_server_returns() -> No
     with LocalCluster(1, 0, seed=1) as cluster:
         async with Cache(cluster.url) as holder, Cache(cluster.url) as other:
             async with holder.lock("back", lease="1h", wait="1m"):
-                connection = holder._open_cache.store.watches.on(b"any")
+                connection = holder._cache_state.store.key_watches.watch_key(b"any")
                 cluster.nodes[0].pause()
-                await wait_until(lambda: not connection.is_current)
+                await wait_until(lambda: not connection.is_unchanged)
             cluster.nodes[0].resume()
             await acquire_and_release(other, "back", wait="1m")
 

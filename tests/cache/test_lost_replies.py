@@ -12,7 +12,7 @@ import hiredis
 import pytest
 
 from clustrio import Cache, CacheError, OutcomeUnknownError
-from clustrio.node.client import exchange
+from clustrio.node.client import cluster_request
 from clustrio.node.client.channel import Command, Reply
 from clustrio.tools.cache.django_lock import DjangoLock
 from clustrio.tools.cache.function import Cached
@@ -39,12 +39,12 @@ class ReplyDropper:
             if names - {"PING", "CLUSTER"}:
                 self.requests_until_drop -= 1
                 if self.requests_until_drop == 0:
-                    link.end()
+                    link.close()
                     raise LinkLostError
             return replies
 
         monkeypatch.setattr(ServerLink, "call", call)
-        monkeypatch.setattr(exchange, "_RETRY_DELAY_MS", 0)
+        monkeypatch.setattr(cluster_request, "_RETRY_DELAY_MS", 0)
 
 
 class Application:
@@ -155,9 +155,9 @@ OPERATIONS: dict[str, Operation] = {
         lambda app: app.objects.set(app.name + "new", 2, None, only_new=True)
     ),
     "ObjectStore.set_many": in_thread(lambda app: app.objects.set_many({app.name: 2}, None)),
-    "ObjectStore.add": in_thread(lambda app: app.objects.add(app.name, 1)),
+    "ObjectStore.add": in_thread(lambda app: app.objects.increment(app.name, 1)),
     "ObjectStore.touch": in_thread(lambda app: app.objects.touch(app.name, None)),
-    "ObjectStore.left_ms": in_thread(lambda app: app.objects.left_ms(app.name)),
+    "ObjectStore.left_ms": in_thread(lambda app: app.objects.remaining_ttl_ms(app.name)),
     "ObjectStore.keys": in_thread(lambda app: len(app.objects.keys(app.name))),
     "ObjectStore.delete": ignoring_result(lambda app: app.objects.delete(app.name)),
     "ObjectStore.delete_many": in_thread(lambda app: app.objects.delete_many([app.name])),
@@ -204,7 +204,7 @@ async def test_cache_operation_takes_effect_once_if_reply_is_lost(
 
     async def run(operation: Operation, lost: int) -> tuple[bool, object, object]:
         """Return whether the reply was lost, the operation's result, and the final state."""
-        await cache._open_cache.store.call(b"", ["FLUSHALL"])
+        await cache._cache_state.store.call(b"", ["FLUSHALL"])
         await anyio.to_thread.run_sync(objects.clear)
         app = Application(cache, objects, f"app{next(numbers)}-")
         await app.prepare()

@@ -110,7 +110,7 @@ async def test_cache_prefix_is_prepended_to_all_keys() -> None:
             table[len(table)] = name
             await wait_until(lambda: not table)
             assert (await row.explain(1))[1] == "just loaded"
-        keys = await cache._open_cache.store.call(b"", ["KEYS", "*"])
+        keys = await cache._cache_state.store.call(b"", ["KEYS", "*"])
         assert isinstance(keys, list)
         assert len(keys) > 10
         assert {bytes(key)[:5] for key in keys if isinstance(key, bytes)} == {b"shop:"}
@@ -154,7 +154,7 @@ async def test_invalidations_that_failed_during_outage_apply_after_reconnect(
         with pytest.raises(UnavailableError):
             await cache.invalidate_tag("row 2")
         network.is_cut = False
-        store = cache._open_cache.store
+        store = cache._cache_state.store
         await wait_until(lambda: reads_at_once or not store._pending_invalidations)
         # The old values would last for an hour.
         assert await row.get_many(rows) == rows
@@ -197,7 +197,7 @@ async def test_cache_compresses_values_above_compress_min_bytes(cache: Cache) ->
     for length, bytes_max in ((900, 1_000), (100_000, 1_000)):
         assert await small(length) == await small(length) == await plain(length)
         key = small.key(length).encode()
-        size = await cache._open_cache.store.call(key, ["STRLEN", key])
+        size = await cache._cache_state.store.call(key, ["STRLEN", key])
         assert isinstance(size, int)
         assert size < bytes_max
     assert (small.stats.loads, plain.stats.loads) == (2, 0)

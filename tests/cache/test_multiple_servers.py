@@ -9,7 +9,7 @@ import trio
 from clustrio import Cache
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.cache.errors import NotReplicatedError
-from clustrio.tools.cache.quorum import newest_replies_untrusted
+from clustrio.tools.cache.quorum import newest_node_replies_untrusted
 from clustrio.tools.common.wire import LocalConnection
 from clustrio.tools.local.cluster import LocalCluster
 
@@ -72,12 +72,12 @@ def test_quorum_read_finds_confirmed_write_unless_failover_lost_it() -> None:
         quorum_reply("a", 10, b"old"),
     ]
     for asked in combinations(nodes, 2):
-        assert newest_replies_untrusted(asked) == [b"new"]
+        assert newest_node_replies_untrusted(asked) == [b"new"]
     # The third node is elected although it is behind. The others replicate it, so the write is
     # lost.
     elected = quorum_reply("b", 11, b"old", previous_replid="a")
-    assert newest_replies_untrusted([nodes[0], elected]) == [b"old"]
-    assert newest_replies_untrusted([quorum_reply("c", 99, b"foreign"), elected]) is None
+    assert newest_node_replies_untrusted([nodes[0], elected]) == [b"old"]
+    assert newest_node_replies_untrusted([quorum_reply("c", 99, b"foreign"), elected]) is None
 
 
 @pytest.mark.slow

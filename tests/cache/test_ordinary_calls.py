@@ -302,7 +302,7 @@ async def test_invalidate_all_and_clear_delete_only_their_own_cache_entries(url:
         posts = cache.of("user:{id}:posts", ttl="1h")(identity)
         await user.warm(range(20))
         await posts.warm(range(20))
-        store, foreign = cache._open_cache.store, b"all*:user:foreign"
+        store, foreign = cache._cache_state.store, b"all*:user:foreign"
         await store.call(foreign, ["SET", foreign, "data"])
 
         await user.invalidate_all()

@@ -60,7 +60,7 @@ class SlowWire(FakeWire):
 async def test_cache_request_to_slow_server_succeeds_without_reconnect_loop(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
-    SlowWire.use(monkeypatch)
+    SlowWire.install(monkeypatch)
     async with anyio.create_task_group() as tasks:
         servers = ServerConnections(tasks, ["redis://slow"], 60.0, KeyWatches())
         assert await servers.call(b"k", ["GET", "k"]) == [b"OK"]
@@ -81,15 +81,15 @@ class BusyWire(FakeWire):
 async def test_cache_does_not_mark_overloaded_server_down_while_it_still_replies(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
-    BusyWire.use(monkeypatch)
+    BusyWire.install(monkeypatch)
     async with anyio.create_task_group() as tasks:
         servers = ServerConnections(tasks, ["redis://busy"], 5.0, KeyWatches())
-        await servers.read(b"k", ["GET", "k"])
+        await servers.call_fail_fast(b"k", ["GET", "k"])
         timed_out_at = []
 
         async def read() -> None:
             try:
-                await servers.read(b"k", ["GET", "k"])
+                await servers.call_fail_fast(b"k", ["GET", "k"])
             except UnavailableError:
                 timed_out_at.append(trio.current_time())
 
@@ -98,7 +98,7 @@ async def test_cache_does_not_mark_overloaded_server_down_while_it_still_replies
                 readers.start_soon(read)
         assert 0 < len(timed_out_at) < 9
         await trio.sleep_until(trio.current_time() + 10)
-        assert await servers.read(b"k", ["GET", "k"]) == [b"OK"]
+        assert await servers.call_fail_fast(b"k", ["GET", "k"]) == [b"OK"]
         servers.close()
 
 
@@ -109,7 +109,7 @@ async def test_closing_server_link_fails_pending_call_with_link_lost_error(
 
     async def end_soon() -> None:
         await trio.sleep_until(trio.current_time() + 1)
-        link.end()
+        link.close()
 
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(link.run)
@@ -198,7 +198,7 @@ async def test_cache_switches_to_next_server_after_call_to_frozen_one_times_out(
         wire.is_frozen = host == "frozen"
         return wire
 
-    monkeypatch.setattr(links, "connected", connected)
+    monkeypatch.setattr(links, "connect_tcp", connected)
     async with anyio.create_task_group() as tasks:
         servers = ServerConnections(
             tasks, ["redis://frozen", "redis://successor"], 2.0, KeyWatches()

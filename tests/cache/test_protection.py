@@ -19,16 +19,16 @@ def test_open_circuit_breaker_allows_one_attempt_per_retry_delay() -> None:
     breaker = CircuitBreaker(3, 10.0)
     for now in (0.0, 1.0, 2.0):
         assert breaker.try_attempt(now)
-        breaker.note(now, has_failed=True)
+        breaker.record_attempt(now, has_failed=True)
     assert [breaker.try_attempt(now) for now in (2.0, 11.9, 12.0, 12.1)] == [
         False,
         False,
         True,
         False,
     ]
-    breaker.note(13.0, has_failed=True)
+    breaker.record_attempt(13.0, has_failed=True)
     assert [breaker.try_attempt(now) for now in (21.9, 22.0)] == [False, True]
-    breaker.note(22.0, has_failed=False)
+    breaker.record_attempt(22.0, has_failed=False)
     assert breaker.try_attempt(22.0)
 
 
@@ -89,7 +89,7 @@ async def test_loader_is_paused_after_reaching_failure_threshold(cache: Cache) -
 
 
 async def total_commands_processed(cache: Cache) -> int:
-    reply = await cache._open_cache.store.call(b"k", ["INFO", "stats"])
+    reply = await cache._cache_state.store.call(b"k", ["INFO", "stats"])
     assert isinstance(reply, bytes)
     return int(reply.split(b"total_commands_processed:")[1].split()[0])
 

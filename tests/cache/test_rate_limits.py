@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from clustrio import Cache
-from clustrio.tools.cache.open_cache import OpenCache
+from clustrio.tools.cache.cache_state import CacheState
 from clustrio.tools.cache.rate_limits import (
     Algorithm,
     RateLimit,
@@ -30,7 +30,7 @@ class VirtualTimeLimit:
 
     def __init__(self, rate: str, kind: Algorithm, burst: int | None = None) -> None:
         self.node = MemoryNode()
-        self._limit = RateLimit(OpenCache(StoreOptions({}, 1.0)), "test", rate, kind, burst)
+        self._limit = RateLimit(CacheState(StoreOptions({}, 1.0)), "test", rate, kind, burst)
 
     def request(self, cost: int = 1) -> RateLimitResult:
         script = self.node.call(*self._limit.script_command(b"script", cost))
@@ -102,7 +102,7 @@ def test_invalid_rate_string_raises_value_error(rate: str) -> None:
 
 async def test_rate_limit_cost_above_capacity_raises_value_error() -> None:
     with pytest.raises(ValueError, match="between 1 and 5"):
-        await RateLimit(OpenCache(StoreOptions({}, 1.0)), "test", "5/s", "fixed", None)(cost=6)
+        await RateLimit(CacheState(StoreOptions({}, 1.0)), "test", "5/s", "fixed", None)(cost=6)
 
 
 def test_cl_throttle_replies_like_redis_cell() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from clustrio import Cache
 from clustrio.node.client.channel import Command
-from clustrio.tools.cache.leases import Lease, ScriptLeases
+from clustrio.tools.cache.leases import Lease, ScriptLeaseCommands
 from clustrio.tools.dev.workloads.cache_clients import ClientProcess, running_client_processes
 from clustrio.tools.dev.workloads.cache_libraries import LIBRARIES
 from clustrio.tools.dev.workloads.cache_races import count_stale_reads
@@ -49,14 +49,14 @@ def test_waiting_process_takes_over_load_when_loading_process_is_killed(url: str
 # --- races ---------------------------------------------------------------------------------------
 
 
-class UncheckedLeases(ScriptLeases):
+class UncheckedLeases(ScriptLeaseCommands):
     """Stores a loaded value even if it was invalidated during the load, as most libraries do."""
 
-    def fill(self, lease: Lease, value: bytes, lasts_ms: int) -> Command:
+    def store_value_command(self, lease: Lease, value: bytes, lasts_ms: int) -> Command:
         return ["SET", lease.key, value, "PX", lasts_ms]
 
 
-async def old_values(url: str, name: str, leases: ScriptLeases, reads: int) -> int:
+async def old_values(url: str, name: str, leases: ScriptLeaseCommands, reads: int) -> int:
     async with (
         Cache(url, timeout="1m", leases=leases) as first,
         Cache(url, timeout="1m", leases=leases) as second,
@@ -67,7 +67,7 @@ async def old_values(url: str, name: str, leases: ScriptLeases, reads: int) -> i
 async def test_cache_read_never_returns_value_invalidated_before_it_started(
     url: str, seed: int
 ) -> None:
-    assert await old_values(url, f"careful{seed}", ScriptLeases(), 2_400) == 0
+    assert await old_values(url, f"careful{seed}", ScriptLeaseCommands(), 2_400) == 0
 
 
 async def test_race_harness_detects_stale_reads_when_leases_are_not_checked(

@@ -14,7 +14,7 @@ import trustme
 
 from clustrio import Cache
 from clustrio.tools.cache import transports
-from clustrio.tools.cache.transports import connected
+from clustrio.tools.cache.transports import connect_tcp
 
 from .polling import identity
 
@@ -70,7 +70,7 @@ def test_cache_transport_round_trips_large_payload(
     thread.start()
 
     async def run() -> None:
-        wire = await connected("localhost", listener.getsockname()[1], client)
+        wire = await connect_tcp("localhost", listener.getsockname()[1], client)
         received = b""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(wire.drain)
@@ -91,7 +91,7 @@ def test_closing_cache_transport_fails_pending_receive(
     listener: socket.socket, backend: str
 ) -> None:
     async def run() -> None:
-        wire = await connected("127.0.0.1", listener.getsockname()[1], None)
+        wire = await connect_tcp("127.0.0.1", listener.getsockname()[1], None)
         async with anyio.create_task_group() as tasks:
 
             async def receive() -> None:
@@ -111,7 +111,7 @@ def test_receive_and_drain_on_closed_transport_raise_closed_resource_error(
     listener: socket.socket, backend: str
 ) -> None:
     async def run() -> None:
-        wire = await connected("127.0.0.1", listener.getsockname()[1], None)
+        wire = await connect_tcp("127.0.0.1", listener.getsockname()[1], None)
         wire.send(LARGE_PAYLOAD)
         wire.close()
         for listen in (wire.receive, wire.drain) * 2:
@@ -134,7 +134,7 @@ def test_cache_transport_rejects_untrusted_tls_certificate(
 
     async def run() -> None:
         with pytest.raises(ssl.SSLCertVerificationError):
-            await connected("127.0.0.1", listener.getsockname()[1], ssl.create_default_context())
+            await connect_tcp("127.0.0.1", listener.getsockname()[1], ssl.create_default_context())
 
     anyio.run(run, backend=backend)
     thread.join()
@@ -144,7 +144,7 @@ def test_cache_transport_rejects_untrusted_tls_certificate(
 def test_cache_transport_raises_connection_refused_for_closed_port(backend: str) -> None:
     async def run() -> None:
         with pytest.raises(ConnectionRefusedError):
-            await connected("127.0.0.1", 1, None)
+            await connect_tcp("127.0.0.1", 1, None)
 
     anyio.run(run, backend=backend)
 

@@ -7,7 +7,13 @@ from xml.etree import ElementTree
 import pytest
 
 from clustrio.tools.capacity.cli import main
-from clustrio.tools.capacity.model import NO_COSTS, Costs, ExpectedLoad, NodeMachine, make_plan
+from clustrio.tools.capacity.model import (
+    ZERO_OVERHEAD_COSTS,
+    Costs,
+    ExpectedLoad,
+    NodeMachine,
+    compute_sizing,
+)
 from clustrio.tools.capacity.units import (
     format_bytes,
     parse_bandwidth,
@@ -48,20 +54,22 @@ def test_plan_matches_naive_estimate_with_whiteboard_and_exceeds_it_without(
 def test_capacity_plan_is_sized_by_scarcest_resource(
     workload: ExpectedLoad, bottleneck: str, primaries: int
 ) -> None:
-    plan = make_plan(workload, MACHINE, 1, COSTS)
+    plan = compute_sizing(workload, MACHINE, 1, COSTS)
     assert (plan.bottleneck, plan.primaries, plan.nodes) == (bottleneck, primaries, 2 * primaries)
 
 
 def test_capacity_plan_counts_ttl_memory_and_replication_traffic() -> None:
-    plan = make_plan(ExpectedLoad(10**9, 50, 50, 0.5, writes_per_s=1000), MACHINE, 0, COSTS)
+    plan = compute_sizing(ExpectedLoad(10**9, 50, 50, 0.5, writes_per_s=1000), MACHINE, 0, COSTS)
     assert plan.bytes_per_key == 225
-    replicated = make_plan(ExpectedLoad(10**9, 50, 50, 0.5, writes_per_s=1000), MACHINE, 2, COSTS)
+    replicated = compute_sizing(
+        ExpectedLoad(10**9, 50, 50, 0.5, writes_per_s=1000), MACHINE, 2, COSTS
+    )
     assert replicated.network_bytes_per_s > plan.network_bytes_per_s
 
 
 def test_capacity_plan_compression_saves_memory_but_not_disk_or_network() -> None:
     plain, compressed = (
-        make_plan(ExpectedLoad(120 * GB // 200, 50, 50, 0, 9, 9, ratio), MACHINE, 1, COSTS)
+        compute_sizing(ExpectedLoad(120 * GB // 200, 50, 50, 0, 9, 9, ratio), MACHINE, 1, COSTS)
         for ratio in (1, 3)
     )
     assert (plain.primaries, compressed.primaries) == (12, 4)
@@ -93,7 +101,7 @@ def test_plan_rejects_impossible_sizes_and_invalid_counts(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with pytest.raises(ValueError, match="only 16,384 slots"):
-        make_plan(ExpectedLoad(2**50, 0, 1024), MACHINE, 0, NO_COSTS)
+        compute_sizing(ExpectedLoad(2**50, 0, 1024), MACHINE, 0, ZERO_OVERHEAD_COSTS)
     assert main(["--data", "1TB", "--memory", "10MB"]) == 1
     assert "too little memory" in capsys.readouterr().err
     assert main(["--keys", "many"]) == 2

@@ -41,7 +41,7 @@ def test_combined_miss_ratio_curve_weights_primaries_by_reads() -> None:
         [make_miss_ratio_curve(FALLING_MISS_RATIOS, 3000), make_miss_ratio_curve([1] * 5)]
     )
     assert both is not None
-    assert both.now == pytest.approx(0.4)
+    assert both.current_miss_ratio == pytest.approx(0.4)
     assert both.memory_bytes == 2 * 10**9
 
 

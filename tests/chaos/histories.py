@@ -3,36 +3,36 @@
 from collections.abc import Sequence
 
 from clustrio.tools.laboratory.chaos.history import (
-    OK,
-    PROBE,
-    READ,
-    WRITE,
+    ACTION_READ,
+    ACTION_WRITE,
+    OUTCOME_OK,
+    PROBE_WORKLOAD,
     FaultSpan,
     FinalRead,
     History,
+    NodeViewSpan,
     Operation,
-    Value,
-    ViewSpan,
+    OperationValue,
 )
 from clustrio.tools.laboratory.chaos.plan import DEFAULT_WORKLOADS, Plan, Promises
 
 
 def write_op(
     key: str,
-    value: Value,
+    value: OperationValue,
     start_ms: float,
     end_ms: float | None = None,
     *,
     workload: str = "append",
-    outcome: str = OK,
+    outcome: str = OUTCOME_OK,
     node: int = 0,
-    reply: Value = None,
+    reply: OperationValue = None,
     replicas: int | None = None,
 ) -> Operation:
     return Operation(
         "client",
         workload,
-        WRITE,
+        ACTION_WRITE,
         key,
         value,
         start_ms,
@@ -46,7 +46,7 @@ def write_op(
 
 def read_op(
     key: str,
-    value: Value,
+    value: OperationValue,
     start_ms: float,
     end_ms: float | None = None,
     *,
@@ -54,20 +54,30 @@ def read_op(
     node: int = 0,
 ) -> Operation:
     last_ms = start_ms + 1 if end_ms is None else end_ms
-    return Operation("reader", workload, READ, key, value, start_ms, last_ms, OK, node)
-
-
-def probe_op(moment_ms: float, node: int = 0, outcome: str = OK) -> Operation:
     return Operation(
-        "probe:0", PROBE, WRITE, "probe:0", int(moment_ms), moment_ms - 1, moment_ms, outcome, node
+        "reader", workload, ACTION_READ, key, value, start_ms, last_ms, OUTCOME_OK, node
+    )
+
+
+def probe_op(moment_ms: float, node: int = 0, outcome: str = OUTCOME_OK) -> Operation:
+    return Operation(
+        "probe:0",
+        PROBE_WORKLOAD,
+        ACTION_WRITE,
+        "probe:0",
+        int(moment_ms),
+        moment_ms - 1,
+        moment_ms,
+        outcome,
+        node,
     )
 
 
 def view_span(
     node: int, start_ms: float, end_ms: float, *, role: str = "primary", is_ok: bool = True
-) -> ViewSpan:
+) -> NodeViewSpan:
     slots = ((0, 16383),) if role == "primary" else ()
-    return ViewSpan(node, start_ms, end_ms, role, is_ok, 1, slots, "owners")
+    return NodeViewSpan(node, start_ms, end_ms, role, is_ok, 1, slots, "owners")
 
 
 def fault_span(
@@ -80,7 +90,7 @@ def make_history(
     operations: Sequence[Operation] = (),
     final_reads: Sequence[FinalRead] = (),
     faults: Sequence[FaultSpan] = (),
-    views: Sequence[ViewSpan] = (),
+    views: Sequence[NodeViewSpan] = (),
     promises: Promises | None = None,
 ) -> History:
     """Return the history of a run in which the cluster converged."""
@@ -98,5 +108,7 @@ def make_history(
     )
 
 
-def final_read(key: str, value: Value, workload: str = "append", **more: object) -> FinalRead:
+def final_read(
+    key: str, value: OperationValue, workload: str = "append", **more: object
+) -> FinalRead:
     return FinalRead(workload, key, value, **more)  # type: ignore[arg-type]

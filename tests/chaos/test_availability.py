@@ -10,16 +10,16 @@ from clustrio.tools.laboratory.chaos.checkers.availability import (
     count_owner_changes,
     find_failovers,
     find_gaps,
+    find_split_brains,
     late_minority_writes,
-    split_brains,
     total_duration_s,
 )
 from clustrio.tools.laboratory.chaos.checkers.convergence import check_convergence
-from clustrio.tools.laboratory.chaos.history import OUTCOME_FAIL, FaultSpan, Operation, ViewSpan
+from clustrio.tools.laboratory.chaos.history import OUTCOME_FAIL, FaultSpan, NodeViewSpan, Operation
 from clustrio.tools.laboratory.chaos.observer import NodeObserver
 from clustrio.tools.laboratory.chaos.plan import Promises
 from clustrio.tools.laboratory.chaos.recorder import HistoryRecorder
-from clustrio.tools.laboratory.chaos.verdict import judge
+from clustrio.tools.laboratory.chaos.verdict import evaluate_history
 
 from .histories import fault_span, final_read, make_history, probe_op, view_span, write_op
 
@@ -38,7 +38,7 @@ def test_steady_probe_replies_produce_no_availability_gap() -> None:
 
 def test_availability_gap_spans_from_last_success_to_next_success() -> None:
     (gap,) = find_gaps(make_history(FAILOVER_PROBES))
-    assert (gap.start_ms, gap.end_ms, gap.seconds) == (1000, 2500, 1.5)
+    assert (gap.start_ms, gap.end_ms, gap.duration_s) == (1000, 2500, 1.5)
 
 
 def test_outage_that_lasts_until_end_of_run_is_availability_gap() -> None:
@@ -64,7 +64,7 @@ def test_failover_is_timed_only_for_faults_that_cut_off_old_primary(
     run_history = make_history(
         FAILOVER_PROBES, faults=[fault_span(kind, 1100, 3000, nodes, others=others)]
     )
-    assert [round(failover.seconds, 2) for failover in find_failovers(run_history)] == found
+    assert [round(failover.duration_s, 2) for failover in find_failovers(run_history)] == found
 
 
 def test_overlapping_faults_on_primary_count_as_one_failover() -> None:
@@ -111,9 +111,9 @@ def test_failover_counts_as_one_slot_owner_change() -> None:
     ],
 )
 def test_split_brain_requires_two_healthy_primaries_serving_same_slots(
-    one: ViewSpan, other: ViewSpan, found: list[tuple[float, float, int, int]]
+    one: NodeViewSpan, other: NodeViewSpan, found: list[tuple[float, float, int, int]]
 ) -> None:
-    assert split_brains(make_history(views=[one, other])) == found
+    assert find_split_brains(make_history(views=[one, other])) == found
 
 
 @pytest.mark.parametrize(
@@ -164,7 +164,7 @@ PASSING_OPERATIONS: list[Operation] = [write_op("k", 1, 10), *FAILOVER_PROBES]
 
 
 def test_chaos_verdict_passes_clean_failover_and_reports_timings() -> None:
-    verdict = judge(
+    verdict = evaluate_history(
         make_history(PASSING_OPERATIONS, [final_read("k", [1])], [fault_span("kill", 1100, 3000)])
     )
     assert verdict.has_passed, verdict.violations
@@ -193,14 +193,16 @@ def test_chaos_verdict_fails_when_availability_limit_is_exceeded(
         views,
         promises,
     )
-    verdict = judge(run_history)
+    verdict = evaluate_history(run_history)
     assert [finding.text for finding in verdict.violations] == [words]
     assert verdict.exit_code == 1
 
 
 def test_chaos_verdict_fails_run_without_any_acknowledged_write() -> None:
-    assert [finding.checker for finding in judge(make_history(STEADY_PROBES)).violations] == []
-    assert [finding.checker for finding in judge(make_history()).violations] == ["load"]
+    assert [
+        finding.checker for finding in evaluate_history(make_history(STEADY_PROBES)).violations
+    ] == []
+    assert [finding.checker for finding in evaluate_history(make_history()).violations] == ["load"]
 
 
 def test_linearizability_violation_fails_run_only_if_plan_requires_it() -> None:
@@ -210,7 +212,7 @@ def test_linearizability_violation_fails_run_only_if_plan_requires_it() -> None:
     ]
     for promised in (True, False):
         promises = Promises(linearizable=promised, lost_writes="any", stale_reads="any")
-        verdict = judge(
+        verdict = evaluate_history(
             make_history(operations, [final_read("r", 1, "register")], promises=promises)
         )
         assert verdict.stats.not_linearizable_keys == 1
@@ -229,7 +231,7 @@ def test_node_observer_span_lasts_from_first_reply_to_last_request() -> None:
         (490, 300, ((0, 5),)),
         (700, 500, ((6, 9),)),
     ):
-        seen = ViewSpan(0, answered_ms, answered_ms, "primary", is_ok=True, slots=slots)
+        seen = NodeViewSpan(0, answered_ms, answered_ms, "primary", is_ok=True, slots=slots)
         observer.on_view(seen, asked_ms)
-    observer.end()
+    observer.record_current_view()
     assert [(each.start_ms, each.end_ms) for each in run_history.views] == [(180, 300), (700, 700)]

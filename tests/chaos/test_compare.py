@@ -26,7 +26,7 @@ from clustrio.tools.laboratory.chaos.compare import (
 )
 from clustrio.tools.laboratory.chaos.history import History
 from clustrio.tools.laboratory.chaos.plan import FaultPlan, Plan
-from clustrio.tools.laboratory.chaos.verdict import judge
+from clustrio.tools.laboratory.chaos.verdict import evaluate_history
 from clustrio.tools.local.errors import WaitTimeoutError
 
 from .histories import fault_span, final_read, make_history, probe_op, view_span, write_op
@@ -57,7 +57,10 @@ def make_outcome(
     final_values: list[int], taken_over_ms: float = 2500, number: int = 0
 ) -> RunOutcome:
     return RunOutcome(
-        "story", CLUSTRIO_SERVER_NAME, number, judge(failover_history(final_values, taken_over_ms))
+        "story",
+        CLUSTRIO_SERVER_NAME,
+        number,
+        evaluate_history(failover_history(final_values, taken_over_ms)),
     )
 
 

@@ -12,7 +12,7 @@ from clustrio.tools.laboratory.chaos.recorder import HistoryRecorder
 from clustrio.tools.local.cluster import LocalCluster, NodeLike
 from clustrio.tools.local.faults import Fault
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.relay import CLIENTS_INDEX, LinkFaults
+from clustrio.tools.local.relay import CLIENTS_ENDPOINT_INDEX, LinkFaults
 
 from ..support.node_plans import make_node_plans
 from ..support.waiting import wait_for
@@ -81,8 +81,8 @@ class FakeCluster(LocalCluster):
 
     def disconnected_peers(self, node: int) -> set[int]:
         """Return the peers whose links to this node are cut in both directions."""
-        cuts = self.rules.cuts
-        others = {*range(6), CLIENTS_INDEX} - {node}
+        cuts = self.rules.cut_links
+        others = {*range(6), CLIENTS_ENDPOINT_INDEX} - {node}
         return {each for each in others if (node, each) in cuts and (each, node) in cuts}
 
 
@@ -98,7 +98,7 @@ def start_fault(cluster: FakeCluster) -> Callable[..., Undo]:
     runner = FaultRunner(plan, cluster, recorder, list)
 
     def begin(kind: str, *targets: str, towards: tuple[str, ...] = (), **settings: float) -> Undo:
-        undo = runner.begin(FaultPlan(kind, 0.0, 1.0, targets, towards, settings))
+        undo = runner.start_offset(FaultPlan(kind, 0.0, 1.0, targets, towards, settings))
         assert undo is not None
         return undo
 
@@ -115,9 +115,9 @@ def test_healing_one_partition_keeps_cuts_of_overlapping_partition(
     assert cluster.disconnected_peers(1) == {0, 2, 3, 4, 5}
     end_one_way = start_fault("partition", "node:3", towards=("node:2",), one_way=True)
     end_alone()
-    assert cluster.rules.cuts == {(2, 1)}
+    assert cluster.rules.cut_links == {(2, 1)}
     end_one_way()
-    assert cluster.rules.cuts == set()
+    assert cluster.rules.cut_links == set()
 
 
 def test_latency_and_partition_faults_on_same_link_end_independently(
@@ -127,12 +127,14 @@ def test_latency_and_partition_faults_on_same_link_end_independently(
     end_slower = start_fault("slow", "node:1", "node:2", latency_ms=70.0)
     end_cut = start_fault("isolate", "node:1", clients=True)
     end_slow()
-    assert cluster.disconnected_peers(0) == {1, 2, 3, 4, 5, CLIENTS_INDEX}
-    assert {(0, 1), (CLIENTS_INDEX, 0), (1, CLIENTS_INDEX)} <= set(cluster.rules.slow)
+    assert cluster.disconnected_peers(0) == {1, 2, 3, 4, 5, CLIENTS_ENDPOINT_INDEX}
+    assert {(0, 1), (CLIENTS_ENDPOINT_INDEX, 0), (1, CLIENTS_ENDPOINT_INDEX)} <= set(
+        cluster.rules.delay_by_link
+    )
     end_slower()
-    assert cluster.rules.slow == {}
+    assert cluster.rules.delay_by_link == {}
     end_cut()
-    assert cluster.rules.cuts == set()
+    assert cluster.rules.cut_links == set()
 
 
 def test_node_killed_by_two_faults_stays_down_until_both_end(
@@ -161,6 +163,6 @@ def test_migrate_fault_from_paused_node_is_recorded_as_abandoned(cluster: FakeCl
     recorder = HistoryRecorder(History(Plan("x")), [])
     runner = FaultRunner(Plan("x"), cluster, recorder, list)
     cluster.nodes[0].is_paused = True
-    runner.begin(FaultPlan("migrate", 0.0, 1.0, ("node:1",), ("node:2",), {}))
+    runner.start_offset(FaultPlan("migrate", 0.0, 1.0, ("node:1",), ("node:2",), {}))
     wait_for(lambda: recorder.history.faults)
     assert recorder.history.faults[0].note.startswith("given up: ")

@@ -9,13 +9,13 @@ import pytest
 from clustrio.tools.laboratory.chaos.checkers.linearizable import (
     SearchResult,
     TimedCall,
+    apply_call_to_counter,
+    apply_call_to_register,
     check_linearizability,
-    counter_step,
-    register_step,
-    search,
+    search_linearization,
     to_timed_calls,
 )
-from clustrio.tools.laboratory.chaos.history import INFO, OUTCOME_FAIL
+from clustrio.tools.laboratory.chaos.history import OUTCOME_FAIL, OUTCOME_UNKNOWN
 
 from .histories import final_read, make_history, read_op, write_op
 
@@ -67,7 +67,10 @@ def read_call(start: float, end: float, value: int | None) -> TimedCall:
 def test_linearizability_search_classifies_register_histories(
     calls: list[TimedCall], answer: SearchResult
 ) -> None:
-    assert search(sorted(calls, key=lambda call: call.start_ms), register_step) is answer
+    assert (
+        search_linearization(sorted(calls, key=lambda call: call.start_ms), apply_call_to_register)
+        is answer
+    )
 
 
 def incr_call(start: float, end: float, reply: int | None) -> TimedCall:
@@ -89,22 +92,22 @@ def incr_call(start: float, end: float, reply: int | None) -> TimedCall:
 def test_linearizability_search_classifies_counter_histories(
     calls: list[TimedCall], answer: SearchResult
 ) -> None:
-    assert search(calls, counter_step) is answer
+    assert search_linearization(calls, apply_call_to_counter) is answer
 
 
 def test_linearizability_search_returns_unknown_at_step_limit() -> None:
     calls = [write_call(0, 9, number) for number in range(12)]
     calls.append(read_call(10, 11, 99))
-    assert search(calls, register_step, limit=100) is UNKNOWN
-    assert search(calls, register_step) is NO
+    assert search_linearization(calls, apply_call_to_register, limit=100) is UNKNOWN
+    assert search_linearization(calls, apply_call_to_register) is NO
 
 
 def test_linearizability_check_ignores_failed_and_unobserved_writes() -> None:
     operations = [
         write_op("k", 1, 0, workload="register"),
         write_op("k", 2, 2, workload="register", outcome=OUTCOME_FAIL),
-        write_op("k", 3, 4, workload="register", outcome=INFO),
-        write_op("k", 4, 6, workload="register", outcome=INFO),
+        write_op("k", 3, 4, workload="register", outcome=OUTCOME_UNKNOWN),
+        write_op("k", 4, 6, workload="register", outcome=OUTCOME_UNKNOWN),
         read_op("k", 3, 8, workload="register"),
     ]
     calls = to_timed_calls(operations, "register")

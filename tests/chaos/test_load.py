@@ -37,10 +37,10 @@ def test_chaos_load_records_request_that_completes_after_clients_stop(
         async def aclose(self) -> None:
             pass
 
-    monkeypatch.setattr(load, "ReportingClient", SlowClient)
+    monkeypatch.setattr(load, "OutcomeReportingClient", SlowClient)
     plan = Plan("slow", workloads=(WorkloadPlan("append"),), operation_timeout_ms=10)
     history = History(plan, "nobody", 0, [])
-    clients = load.Load(plan, load.NodeAddresses([], []), HistoryRecorder(history, []))
+    clients = load.LoadGenerator(plan, load.NodeAddresses([], []), HistoryRecorder(history, []))
     clients.start()
     assert is_busy.wait(10)
     clients.stop_clients()

@@ -5,27 +5,28 @@ import pytest
 from clustrio.tools.laboratory.chaos.checkers.loss_windows import LossWindows
 from clustrio.tools.laboratory.chaos.checkers.lost_writes import check_lost_writes
 from clustrio.tools.laboratory.chaos.history import (
-    INFO,
     OUTCOME_FAIL,
+    OUTCOME_UNKNOWN,
     FaultSpan,
     FinalRead,
     History,
     Operation,
-    Value,
+    OperationValue,
 )
 from clustrio.tools.laboratory.chaos.plan import Promises
 from clustrio.tools.laboratory.chaos.report import headline
-from clustrio.tools.laboratory.chaos.verdict import judge
+from clustrio.tools.laboratory.chaos.verdict import evaluate_history
 
 from .histories import fault_span, final_read, make_history, view_span, write_op
 
 PROMOTED_REPLICA_VIEW = view_span(3, 3000, 9000)
 
 
-def lost_values_and_reasons(run_history: History) -> list[tuple[Value, str]]:
+def lost_values_and_reasons(run_history: History) -> list[tuple[OperationValue, str]]:
     result = check_lost_writes(run_history, LossWindows(run_history))
     return [
-        (loss.operation.value, loss.window.reason if loss.window else "") for loss in result.losses
+        (loss.operation.value, loss.excusing_window.reason if loss.excusing_window else "")
+        for loss in result.losses
     ]
 
 
@@ -41,7 +42,9 @@ def failed_checkers(run_history: History) -> list[str]:
     ("workload", "left"),
     [("append", [1]), ("set", [1]), ("transaction", [[1], [1]]), ("register", 1)],
 )
-def test_acknowledged_write_missing_from_final_read_is_lost(workload: str, left: Value) -> None:
+def test_acknowledged_write_missing_from_final_read_is_lost(
+    workload: str, left: OperationValue
+) -> None:
     run_history = make_history(
         [write_op("k", 1, 10, workload=workload), write_op("k", 2, 20, workload=workload)],
         [final_read("k", left, workload)],
@@ -50,7 +53,7 @@ def test_acknowledged_write_missing_from_final_read_is_lost(workload: str, left:
     assert "lost-writes" in failed_checkers(run_history)
 
 
-@pytest.mark.parametrize("outcome", [OUTCOME_FAIL, INFO])
+@pytest.mark.parametrize("outcome", [OUTCOME_FAIL, OUTCOME_UNKNOWN])
 def test_unacknowledged_write_is_not_counted_as_lost(outcome: str) -> None:
     run_history = make_history(
         [write_op("k", 1, 10), write_op("k", 2, 20, outcome=outcome)], [final_read("k", [1])]
@@ -66,7 +69,7 @@ def test_write_still_on_replica_is_not_counted_as_lost_before_convergence() -> N
     run_history.converged_ms = None
     assert lost_values_and_reasons(run_history) == []
     assert failed_checkers(run_history) == ["lost-writes"]
-    assert headline(judge(run_history)).endswith(
+    assert headline(evaluate_history(run_history)).endswith(
         "1 key could not be read at the end, so writes may have been lost unnoticed."
     )
 
@@ -81,7 +84,7 @@ def test_write_is_counted_as_lost_if_register_key_is_missing() -> None:
 def test_register_overwritten_by_write_with_unknown_outcome_is_not_lost() -> None:
     operations = [
         write_op("k", 1, 10, workload="register"),
-        write_op("k", 2, 20, workload="register", outcome=INFO),
+        write_op("k", 2, 20, workload="register", outcome=OUTCOME_UNKNOWN),
     ]
     assert lost_values_and_reasons(make_history(operations, [final_read("k", 2, "register")])) == []
 
@@ -105,7 +108,7 @@ def test_concurrent_register_writes_may_apply_in_either_order() -> None:
     ],
 )
 def test_lost_write_checker_finds_missing_counter_increments(
-    replies: list[int], left: Value, lost: list[int]
+    replies: list[int], left: OperationValue, lost: list[int]
 ) -> None:
     operations = [
         write_op("c", number, number * 10, workload="counter", reply=reply)

@@ -6,12 +6,12 @@ from clustrio.tools.laboratory.chaos.checkers.loss_windows import LossWindows
 from clustrio.tools.laboratory.chaos.checkers.lost_writes import check_lost_writes
 from clustrio.tools.laboratory.chaos.checkers.reads import ReadCheckResult, check_reads
 from clustrio.tools.laboratory.chaos.history import (
-    INFO,
     OUTCOME_FAIL,
+    OUTCOME_UNKNOWN,
     FinalRead,
     History,
     Operation,
-    Value,
+    OperationValue,
 )
 
 from .histories import fault_span, final_read, make_history, read_op, view_span, write_op
@@ -24,7 +24,7 @@ def run_read_checker(run_history: History) -> ReadCheckResult:
 
 def stale_and_dirty_counts(run_history: History) -> tuple[int, int, int]:
     found = run_read_checker(run_history)
-    return found.stale, found.stale_unexplained, found.dirty
+    return found.stale_count, found.stale_unexplained, found.dirty_count
 
 
 @pytest.mark.parametrize(
@@ -41,7 +41,7 @@ def stale_and_dirty_counts(run_history: History) -> tuple[int, int, int]:
     ],
 )
 def test_read_that_misses_acknowledged_write_is_counted_as_stale(
-    workload: str, seen: Value, stale: int
+    workload: str, seen: OperationValue, stale: int
 ) -> None:
     final_value = {"transaction": [[1, 2], [1, 2]], "register": 2}.get(workload, [1, 2])
     run_history = make_history(
@@ -88,7 +88,7 @@ def test_stale_read_from_isolated_former_primary_is_excused() -> None:
             ["dirty-reads"],
         ),
         (
-            [write_op("k", 1, 10, outcome=INFO), read_op("k", [1], 30)],
+            [write_op("k", 1, 10, outcome=OUTCOME_UNKNOWN), read_op("k", [1], 30)],
             [final_read("k", [])],
             1,
             [],
@@ -106,5 +106,5 @@ def test_read_checker_flags_dirty_and_torn_reads(
     operations: list[Operation], final_reads: list[FinalRead], dirty: int, checkers: list[str]
 ) -> None:
     found = run_read_checker(make_history(operations, final_reads))
-    assert found.dirty == dirty
+    assert found.dirty_count == dirty
     assert [finding.checker for finding in found.findings if finding.is_violation] == checkers

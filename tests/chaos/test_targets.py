@@ -5,7 +5,11 @@ import random
 import pytest
 
 from clustrio.tools.laboratory.chaos.plan import BadPlanError, Plan
-from clustrio.tools.laboratory.chaos.targets import CLIENTS_INDEX, resolve_targets, ring_cuts
+from clustrio.tools.laboratory.chaos.targets import (
+    CLIENTS_PSEUDO_NODE_INDEX,
+    links_to_cut_for_ring,
+    resolve_targets,
+)
 
 
 class FakeRoles:
@@ -32,7 +36,7 @@ def nodes_of(*selectors: str, without: tuple[int, ...] = ()) -> list[int]:
         (["all"], [0, 1, 2, 3, 4, 5]),
         (["primaries"], [3, 1, 2]),
         (["replicas"], [0, 4, 5]),
-        (["clients"], [CLIENTS_INDEX]),
+        (["clients"], [CLIENTS_PSEUDO_NODE_INDEX]),
         (["primary:2", "node:2", "node:3"], [1, 2]),
     ],
 )
@@ -67,7 +71,7 @@ def test_unknown_fault_target_is_rejected() -> None:
 
 @pytest.mark.parametrize("count", [5, 6, 7, 8, 9, 12])
 def test_ring_partition_lets_each_node_reach_different_majority(count: int) -> None:
-    cuts = {frozenset(cut) for cut in ring_cuts(range(count))}
+    cuts = {frozenset(cut) for cut in links_to_cut_for_ring(range(count))}
     visible_sets = [
         frozenset(other for other in range(count) if frozenset((node, other)) not in cuts)
         for node in range(count)

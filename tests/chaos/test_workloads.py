@@ -4,11 +4,11 @@ import pytest
 
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.common.wire import Reply
-from clustrio.tools.laboratory.chaos.history import READ, WRITE, Value
+from clustrio.tools.laboratory.chaos.history import ACTION_READ, ACTION_WRITE, OperationValue
 from clustrio.tools.laboratory.chaos.load import probe_keys
 from clustrio.tools.laboratory.chaos.plan import WORKLOAD_DESCRIPTIONS, WorkloadPlan
 from clustrio.tools.laboratory.chaos.workloads import (
-    Counter,
+    UniqueElementGenerator,
     Workload,
     parse_value_untrusted,
     transaction_keys,
@@ -20,21 +20,25 @@ from clustrio.tools.local.shape import slot_ranges
 
 @pytest.mark.parametrize("kind", WORKLOAD_DESCRIPTIONS)
 def test_workload_writes_unique_values_and_retires_keys_at_write_limit(kind: str) -> None:
-    workload = Workload(0, WorkloadPlan(kind, keys=2, writes_per_key=5), Counter(), "seed")
+    workload = Workload(
+        0, WorkloadPlan(kind, keys=2, writes_per_key=5), UniqueElementGenerator(), "seed"
+    )
     steps = [workload.next_request() for _ in range(200)]
-    written = [step.value for step in steps if step.action == WRITE]
+    written = [step.value for step in steps if step.action == ACTION_WRITE]
     assert len(written) == len(set(map(str, written)))
-    assert len(written) + sum(step.action == READ for step in steps) == 200
+    assert len(written) + sum(step.action == ACTION_READ for step in steps) == 200
     by_key: dict[str, int] = {}
     for step in steps:
-        if step.action == WRITE:
+        if step.action == ACTION_WRITE:
             by_key[step.key] = by_key.get(step.key, 0) + 1
     assert max(by_key.values()) == 5
     assert by_key.keys() == set(workload.key_names)
 
 
 def test_workload_with_same_seed_generates_same_steps() -> None:
-    one, other = (Workload(0, WorkloadPlan("set"), Counter(), "seed") for _ in range(2))
+    one, other = (
+        Workload(0, WorkloadPlan("set"), UniqueElementGenerator(), "seed") for _ in range(2)
+    )
     assert [one.next_request() for _ in range(50)] == [other.next_request() for _ in range(50)]
 
 
@@ -58,7 +62,7 @@ def test_transaction_workload_keys_hash_to_same_slot() -> None:
         (2.5, -1),
     ],
 )
-def test_workload_parses_replies_as_integers(reply: Reply, value: Value) -> None:
+def test_workload_parses_replies_as_integers(reply: Reply, value: OperationValue) -> None:
     assert parse_value_untrusted(reply) == value
 
 

@@ -23,7 +23,7 @@ from clustrio.tools.admin.connection import ConnectionOptions
 from clustrio.tools.cli.cli import main
 from clustrio.tools.cli.connection import ClusterConnection
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.server_process import CLUSTRIO, ServerProcess
 
@@ -39,7 +39,7 @@ FIRST_SHARD_KEY, SECOND_SHARD_KEY = "b", "a"
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
     with LocalCluster(
-        2, 0, node_timeout_ms=LONG_NODE_TIMEOUT_MS, seed=1, _internal=NO_RELAY
+        2, 0, node_timeout_ms=LONG_NODE_TIMEOUT_MS, seed=1, _internal=NO_RELAY_OPTIONS
     ) as cluster:
         assert key_slot(FIRST_SHARD_KEY.encode()) < 8192 <= key_slot(SECOND_SHARD_KEY.encode())
         yield cluster
@@ -90,7 +90,7 @@ def test_cli_keyspace_commands_cover_all_shards_or_warn(
         0,
         node_timeout_ms=LONG_NODE_TIMEOUT_MS,
         options={"cluster-forward": forwards},
-        _internal=NO_RELAY,
+        _internal=NO_RELAY_OPTIONS,
     ) as cluster:
         shell = CliRunner(cluster, capfd)
         for key in (FIRST_SHARD_KEY, SECOND_SHARD_KEY, "other"):
@@ -257,9 +257,9 @@ def test_cli_waits_for_dead_node_and_retries_command(cluster: LocalCluster) -> N
 def test_cli_restores_resp3_after_reconnecting(cluster: LocalCluster) -> None:
     node = cluster.nodes[0]
     client = ClusterConnection(Address(node.host, node.port), ConnectionOptions())
-    assert client.call_internal("HELLO", 3).kind == b"%"
+    assert client.call_internal("HELLO", 3).type_byte == b"%"
     client.close()
-    assert client.call_internal("CONFIG", "GET", "port").kind == b"%"
+    assert client.call_internal("CONFIG", "GET", "port").type_byte == b"%"
     client.close()
 
 

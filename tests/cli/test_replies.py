@@ -53,6 +53,6 @@ def test_reply_reader_raises_on_truncated_or_malformed_input(wire: bytes) -> Non
 
 def test_array_reply_containing_error_is_not_itself_error() -> None:
     reply = ReplyReader(b"*1\r\n-ERR no\r\n").read()
-    assert reply.kind == b"*"
+    assert reply.type_byte == b"*"
     assert not reply.is_error
     assert format_pretty(reply) == "1) (error) ERR no"

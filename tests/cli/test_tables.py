@@ -34,7 +34,7 @@ def node(request: pytest.FixtureRequest) -> MemoryNode:
 
 
 def _reply_as_table(node: MemoryNode, line: str) -> Table | None:
-    return maybe_table(line.encode().split(), ReplyReader(node.receive(line.split())).read())
+    return maybe_table(line.encode().split(), ReplyReader(node.send_undecoded(line.split())).read())
 
 
 def test_cli_table_for_ft_search_has_column_per_field(node: MemoryNode) -> None:

@@ -9,8 +9,8 @@ import pytest
 
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.common.wire import CallError
-from clustrio.tools.local.cluster import THREADS, LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.cluster import THREADS_MODE, LocalCluster
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
 
 from ..support.raw import simple
@@ -30,10 +30,10 @@ def nodes() -> Iterator[list[Node]]:
     with LocalCluster(
         2,
         0,
-        mode=THREADS,
+        mode=THREADS_MODE,
         node_timeout_ms=LONG_NODE_TIMEOUT_MS,
         options=options,
-        _internal=NO_RELAY,
+        _internal=NO_RELAY_OPTIONS,
     ) as cluster:
         yield cluster.nodes
 

@@ -89,7 +89,7 @@ def test_durable_primary_at_maxclients_admits_members_or_steps_down(cluster: Loc
     with ExitStack() as stack:
 
         def is_admitted(source: str) -> bool:
-            address = "127.0.0.1", first.plan.ports.port
+            address = "127.0.0.1", first.launch_plan.ports.port
             client = stack.enter_context(socket.create_connection(address, 120, (source, 0)))
             client.sendall(b"PING\r\n")
             with suppress(ConnectionResetError):

@@ -15,7 +15,7 @@ from clustrio.node.dispatch.session import Session
 from clustrio.node.runtime.forwarding.forwarding import Forwarder
 from clustrio.node.runtime.forwarding.relaying import Relay
 from clustrio.slots.hashing import key_slot
-from clustrio.tools.local.cluster import THREADS, LocalCluster
+from clustrio.tools.local.cluster import THREADS_MODE, LocalCluster
 from clustrio.tools.local.node import Node
 
 from ..support.memory_node import MemoryNode
@@ -108,7 +108,7 @@ NONSENSE a"""
 def new_cluster() -> LocalCluster:
     # A long node timeout prevents failovers on a slow machine.
     options = {"cluster-forward": "yes"}
-    return LocalCluster(3, 0, mode=THREADS, node_timeout_ms=60_000, options=options)
+    return LocalCluster(3, 0, mode=THREADS_MODE, node_timeout_ms=60_000, options=options)
 
 
 @pytest.fixture(scope="module")
@@ -137,7 +137,7 @@ def standalone_replies(requests: list[list[bytes]], protocol: int) -> list[Reply
     node, data = MemoryNode(), b""
     node.call("HELLO", protocol)
     for args in requests:
-        data += node.receive(args)
+        data += node.send_undecoded(args)
         # Let blocking requests time out.
         node.advance(100)
         node.tick()
@@ -371,14 +371,14 @@ def test_node_survives_client_disconnect_while_forwarded_reply_arrives(
 
     async def hang_up_at_the_end(self: Forwarder, session: Session, *rest: Any) -> list[bytes]:
         replies = await get_replies(self, session, *rest)
-        self._plane.close(session.transport)
+        self._plane.close_connection(session.transport)
         return replies
 
     with closing(client_of(cluster.nodes[0])) as leaving:
         if is_relayed:
             # The next request finds a link, and is repeated because the reply is dropped.
             leaving.call("GET", "a")
-            monkeypatch.setattr(Relay, "_note", lambda *_: None)
+            monkeypatch.setattr(Relay, "_record_replies", lambda *_: None)
         monkeypatch.setattr(Forwarder, "_execute_requests", hang_up_at_the_end)
         with pytest.raises(ConnectionError):
             leaving.call("GET", "a")

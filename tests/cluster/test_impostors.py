@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.ports import reserve_port
 
 from ..support.servers import client_of
@@ -39,7 +39,7 @@ def two_shards(replicas: int, **options: str) -> Iterator[tuple[LocalCluster, in
             node_timeout_ms=LONG_NODE_TIMEOUT_MS,
             options={"cluster-secret": SECRET, **options},
             extra_options=lambda node: extra.get(node.index, {}),
-            _internal=NO_RELAY,
+            _internal=NO_RELAY_OPTIONS,
         ) as cluster:
             for node in cluster:
                 node.call("ACL", "SETUSER", "app", "on", ">app-password", "~*canary", "+@all")
@@ -200,7 +200,7 @@ def test_impostor_at_old_address_cannot_relay_handshake_to_primary() -> None:
     options = {"cluster-secret": SECRET}
     try:
         with LocalCluster(
-            1, 1, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options=options, _internal=NO_RELAY
+            1, 1, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options=options, _internal=NO_RELAY_OPTIONS
         ) as cluster:
             primary, replica = cluster.nodes
             primary.call("CONFIG", "SET", "cluster-announce-port", former.port)

@@ -12,7 +12,7 @@ from typing import IO
 import pytest
 
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 
 from ..support.proxies import proxy_environment, running_proxy
 from ..support.raw import RawClient
@@ -47,7 +47,7 @@ def run_job_queues(directory: Path, *args: object) -> Iterator[IO[str]]:
 
 def test_job_queue_libraries_survive_failover_behind_one_slot_proxy(tmp_path: Path) -> None:
     with (
-        LocalCluster(3, 1, node_timeout_ms=2000, _internal=NO_RELAY) as cluster,
+        LocalCluster(3, 1, node_timeout_ms=2000, _internal=NO_RELAY_OPTIONS) as cluster,
         running_proxy("--one-slot", "jobs", f"127.0.0.1:{cluster.nodes[0].port}") as port,
         ExitStack() as workers,
         run_job_queues(tmp_path, port) as results,

@@ -10,7 +10,7 @@ import pytest
 from clustrio.tools.dev.workloads.redis_py import connect, redis_py_workload
 from clustrio.tools.local.bootstrap import (
     meet,
-    running,
+    running_nodes,
     start_slot_migration,
     wait_for_agreement,
     wait_until_ready,
@@ -43,7 +43,7 @@ def assert_settled(nodes: Sequence[Node], key_count: int) -> None:
 
 @pytest.mark.nightly
 def test_redis_cli_reshard_under_load_causes_no_client_errors() -> None:
-    with running(clustrio=3) as nodes:
+    with running_nodes(clustrio=3) as nodes:
         with redis_py_workload(nodes[1].port) as load:
             reshard(nodes[1], nodes[0], nodes[2], 600)
             reshard(nodes[1], nodes[2], nodes[0], 200)
@@ -52,7 +52,7 @@ def test_redis_cli_reshard_under_load_causes_no_client_errors() -> None:
 
 
 def test_redis_cli_reshards_to_and_from_redis_node_under_load() -> None:
-    with running(clustrio=2, redis=1) as nodes:
+    with running_nodes(clustrio=2, redis=1) as nodes:
         with redis_py_workload(nodes[1].port) as load:
             reshard(nodes[0], nodes[0], nodes[2], 300)
             reshard(nodes[0], nodes[2], nodes[1], 300)
@@ -61,7 +61,7 @@ def test_redis_cli_reshards_to_and_from_redis_node_under_load() -> None:
 
 
 def test_redis_cli_rebalance_moves_slots_to_empty_node_under_load() -> None:
-    with running(clustrio=3) as nodes, running(clustrio=1, formed=False) as (fresh,):
+    with running_nodes(clustrio=3) as nodes, running_nodes(clustrio=1, formed=False) as (fresh,):
         redis_cli_cluster("add-node", fresh, f"127.0.0.1:{nodes[0].port}")
         four = [*nodes, fresh]
         wait_until_ready(four)
@@ -76,7 +76,7 @@ def test_redis_cli_rebalance_moves_slots_to_empty_node_under_load() -> None:
 def test_load_client_follows_ask_to_node_without_slots() -> None:
     # During a rebalance, this state only lasts a few milliseconds, so the tests above rarely cover
     # it.
-    with running(clustrio=2) as nodes, running(clustrio=1, formed=False) as (fresh,):
+    with running_nodes(clustrio=2) as nodes, running_nodes(clustrio=1, formed=False) as (fresh,):
         three = [*nodes, fresh]
         meet(nodes[0], [fresh])
         wait_until_ready(three)
@@ -91,7 +91,7 @@ def test_load_client_follows_ask_to_node_without_slots() -> None:
 
 
 def test_redis_cli_fix_completes_interrupted_slot_migration() -> None:
-    with running(clustrio=3) as nodes:
+    with running_nodes(clustrio=3) as nodes:
         for name in range(40):
             key = f"{{x}}{name}"
             slot = nodes[0].call_int("CLUSTER", "KEYSLOT", key)
@@ -109,7 +109,7 @@ def test_redis_cli_fix_completes_interrupted_slot_migration() -> None:
 
 
 def test_redis_cli_cluster_backup_call_set_timeout_and_del_node_work(tmp_path: Path) -> None:
-    with running(clustrio=3) as nodes, running(clustrio=1, formed=False) as (fresh,):
+    with running_nodes(clustrio=3) as nodes, running_nodes(clustrio=1, formed=False) as (fresh,):
         client = connect(nodes[0].port)
         for number in range(100):
             client.set(f"key{number}", number)
@@ -142,7 +142,7 @@ def test_redis_cli_cluster_backup_call_set_timeout_and_del_node_work(tmp_path: P
 
 @pytest.mark.parametrize("start", [start_redis, start_clustrio])
 def test_redis_cli_cluster_import_moves_keys_from_standalone_server(start: type) -> None:
-    with running(clustrio=3) as nodes, start() as standalone:
+    with running_nodes(clustrio=3) as nodes, start() as standalone:
         with client_of(standalone) as client:
             for number in range(200):
                 client.call("SET", f"key{number}", number)
@@ -151,7 +151,7 @@ def test_redis_cli_cluster_import_moves_keys_from_standalone_server(start: type)
 
 
 def test_key_is_never_on_both_nodes_during_migrate() -> None:
-    with running(clustrio=2) as nodes:
+    with running_nodes(clustrio=2) as nodes:
         slot = nodes[0].call_int("CLUSTER", "KEYSLOT", "{x}")
         next(each for each in nodes if each.serves(slot)).call("SET", "{x}large", b"v" * 5_000_000)
         source, target = start_slot_migration(nodes, slot)
@@ -163,7 +163,7 @@ def test_key_is_never_on_both_nodes_during_migrate() -> None:
                 there.call("ASKING")
                 exists_on_target = there.call("EXISTS", "{x}large").number
                 reply = here.call("EXISTS", "{x}large")
-                seen = reply.text if reply.kind == b"-" else b""
+                seen = reply.text if reply.type_byte == b"-" else b""
                 if not seen:
                     # The key was still on the source after we checked the target, so it can't have
                     # been on the target.

@@ -120,7 +120,7 @@ def without_digests(reply: Reply) -> Reply:
     """
     return (
         reply._replace(value=re.sub(b"[0-9a-f]{40}", b"", reply.text))
-        if reply.kind == b"-"
+        if reply.type_byte == b"-"
         else reply
     )
 

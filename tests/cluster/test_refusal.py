@@ -69,4 +69,7 @@ def test_gossip_config_derives_suspect_on_refusal_and_prefers_restart(
     config = MemoryNode().machine.config
     vars(config).update(settings)
     derived = gossip_config(config, 16_379)
-    assert (derived.suspect_on_refusal, derived.prefers_restart) == (suspects, is_awaited)
+    assert (derived.suspects_on_refused_connect, derived.prefers_restart_to_failover) == (
+        suspects,
+        is_awaited,
+    )

@@ -15,7 +15,7 @@ from clustrio.slots.slotset import SlotSet
 from clustrio.tools.common.wire import CallError, LocalConnection
 from clustrio.tools.local.bootstrap import (
     form_cluster,
-    running,
+    running_nodes,
     wait_for_agreement,
     wait_until_ready,
 )
@@ -62,7 +62,7 @@ def running_shard(
     primaries as voters.
     """
     count = {kind: kinds.count(kind) for kind in ("clustrio", "redis")}
-    with running(
+    with running_nodes(
         clustrio=count["clustrio"] + 1,
         redis=count["redis"] + 1,
         timeout_ms=TIMEOUT_MS,
@@ -326,7 +326,7 @@ def test_cluster_primary_and_replica_restore_data_from_aof_and_rdb() -> None:
 
 
 def test_node_claims_unassigned_slots_of_loaded_keys_at_startup() -> None:
-    with running(clustrio=1, timeout_ms=TIMEOUT_MS) as (node,):
+    with running_nodes(clustrio=1, timeout_ms=TIMEOUT_MS) as (node,):
         for key in ("a", "b"):
             node.call("SET", key, "x")
         node.call("SAVE")
@@ -358,7 +358,7 @@ def test_shutdown_failover_promotes_replica_before_exit() -> None:
             # A write that arrives during the failover isn't lost: it is redirected to the new
             # primary.
             replies: list[Reply] = []
-            while not replies or replies[-1].kind == b"+":
+            while not replies or replies[-1].type_byte == b"+":
                 replies.append(writer.call("SET", key, "value"))
             assert replies[-1].text == b"MOVED %d 127.0.0.1:%d" % (key_slot(key.encode()), new.port)
             survivors = [node for node in nodes if node is not old]

@@ -12,7 +12,7 @@ from typing import Final
 import pytest
 
 from clustrio.slots.hashing import key_slot
-from clustrio.tools.local.bootstrap import form_cluster, running
+from clustrio.tools.local.bootstrap import form_cluster, running_nodes
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_until
 
@@ -65,10 +65,11 @@ class ComparedCluster:
         """Return the reply with placeholders instead of node IDs and ports."""
         value = reply.value
         if isinstance(value, tuple):
-            return Reply(reply.kind, tuple(self.normalize(each) for each in value))
+            return Reply(reply.type_byte, tuple(self.normalize(each) for each in value))
         if isinstance(value, bytes):
             return Reply(
-                reply.kind, self._id_or_port_pattern.sub(lambda found: self.names[found[0]], value)
+                reply.type_byte,
+                self._id_or_port_pattern.sub(lambda found: self.names[found[0]], value),
             )
         if isinstance(value, int) and value in self._port_placeholders:
             return Reply(b"port", self._port_placeholders[value])
@@ -78,7 +79,7 @@ class ComparedCluster:
 @pytest.fixture(scope="module")
 def sides() -> Iterator[tuple[ComparedCluster, ComparedCluster]]:
     while True:
-        with running(clustrio=3, redis=3, formed=False, timeout_ms=5_000) as nodes:
+        with running_nodes(clustrio=3, redis=3, formed=False, timeout_ms=5_000) as nodes:
             if any(node.port == 16383 for node in nodes):
                 continue  # In replies, the last slot would be taken for this port.
             for first, second, replica in (nodes[:3], nodes[3:]):
@@ -221,7 +222,7 @@ def test_cluster_getkeysinslot_matches_redis(
         sides, FIRST, protocol, ("CLUSTER", "GETKEYSINSLOT", "2592", "10")
     )
     assert sorted(ours.items) == sorted(theirs.items) != []
-    assert ours.kind == theirs.kind
+    assert ours.type_byte == theirs.type_byte
     [ours], [theirs] = send_to_both(
         sides, FIRST, protocol, ("CLUSTER", "GETKEYSINSLOT", "2592", "1")
     )
@@ -233,8 +234,8 @@ def test_cluster_help_lists_every_redis_subcommand(
     sides: tuple[ComparedCluster, ComparedCluster], protocol: int
 ) -> None:
     [ours], [theirs] = send_to_both(sides, FIRST, protocol, ("CLUSTER", "HELP"))
-    assert ours.kind == theirs.kind
-    assert {line.kind for line in ours.items} == {line.kind for line in theirs.items}
+    assert ours.type_byte == theirs.type_byte
+    assert {line.type_byte for line in ours.items} == {line.type_byte for line in theirs.items}
     # Every subcommand in Redis' help must also appear in ours.
     subcommands = [
         {line.text.split(b" ")[0] for line in each.items if line.text[:1] != b" "}
@@ -254,19 +255,21 @@ def without_times(line: bytes) -> bytes:
 
 def text_lines(reply: Reply) -> list[bytes]:
     """Return the lines of a bulk string, or of a RESP3 verbatim string."""
-    return reply.text.removeprefix(b"txt:" if reply.kind == b"=" else b"").splitlines()
+    return reply.text.removeprefix(b"txt:" if reply.type_byte == b"=" else b"").splitlines()
 
 
 def normalize_nodes_reply(reply: Reply) -> object:
-    return reply.kind, sorted(map(without_times, text_lines(reply)))
+    return reply.type_byte, sorted(map(without_times, text_lines(reply)))
 
 
 def normalize_replicas_reply(reply: Reply) -> object:
-    return reply.kind, sorted((each.kind, without_times(each.text)) for each in reply.items)
+    return reply.type_byte, sorted(
+        (each.type_byte, without_times(each.text)) for each in reply.items
+    )
 
 
 def normalize_order(reply: Reply) -> object:
-    return reply.kind, sorted(map(repr, reply.items))
+    return reply.type_byte, sorted(map(repr, reply.items))
 
 
 def map_to_dict(reply: Reply) -> dict[bytes, Reply]:
@@ -282,20 +285,20 @@ def normalize_shards_reply(reply: Reply) -> object:
         members = []
         for member in fields[b"nodes"].items:
             attributes = map_to_dict(member)
-            kinds = [(name, value.kind) for name, value in attributes.items()]
+            kinds = [(name, value.type_byte) for name, value in attributes.items()]
             attributes.pop(b"replication-offset")
-            members.append(repr((member.kind, kinds, attributes)))
-        found.append(repr((shard.kind, list(fields), fields[b"slots"], sorted(members))))
-    return reply.kind, sorted(found)
+            members.append(repr((member.type_byte, kinds, attributes)))
+        found.append(repr((shard.type_byte, list(fields), fields[b"slots"], sorted(members))))
+    return reply.type_byte, sorted(found)
 
 
 def normalize_links_reply(reply: Reply) -> object:
     found = []
     for link in reply.items:
         fields = map_to_dict(link)
-        kinds = [(name, value.kind) for name, value in fields.items()]
-        found.append(repr((link.kind, kinds, fields[b"direction"], fields[b"node"])))
-    return reply.kind, sorted(found)
+        kinds = [(name, value.type_byte) for name, value in fields.items()]
+        found.append(repr((link.type_byte, kinds, fields[b"direction"], fields[b"node"])))
+    return reply.type_byte, sorted(found)
 
 
 def normalize_info_reply(reply: Reply) -> object:
@@ -303,7 +306,7 @@ def normalize_info_reply(reply: Reply) -> object:
     # fields.
     left_out = (b"cluster_stats_messages_", b"cluster_slot_migration_")
     rows = [row for row in text_lines(reply) if not row.startswith(left_out)]
-    return reply.kind, rows, b"cluster_stats_messages_ping_sent" in reply.text
+    return reply.type_byte, rows, b"cluster_stats_messages_ping_sent" in reply.text
 
 
 NORMALIZERS: Final = {
@@ -512,7 +515,7 @@ def half_covered(coverage: str) -> Iterator[tuple[ComparedCluster, ComparedClust
     Each value of `coverage` gets new nodes, because Redis keeps `cluster_state:ok` when
     `cluster-require-full-coverage` is enabled at runtime.
     """
-    with running(clustrio=1, redis=1, formed=False) as (ours, theirs):
+    with running_nodes(clustrio=1, redis=1, formed=False) as (ours, theirs):
         for node in (ours, theirs):
             node.call("CLUSTER", "ADDSLOTSRANGE", 0, 8191)
         yield ComparedCluster([ours]), ComparedCluster([theirs])

@@ -9,7 +9,7 @@ import pytest
 from attrs import evolve
 
 from clustrio.node.client.nodes import comparable_view
-from clustrio.tools.local.bootstrap import running, wait_until_ready
+from clustrio.tools.local.bootstrap import running_nodes, wait_until_ready
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.server_process import CLUSTRIO
@@ -46,7 +46,7 @@ def epochs(node: Node) -> tuple[str, str]:
 
 @pytest.fixture(scope="module")
 def shared_nodes() -> Iterator[list[Node]]:
-    with running(clustrio=3, timeout_ms=1000) as nodes:
+    with running_nodes(clustrio=3, timeout_ms=1000) as nodes:
         yield nodes
 
 
@@ -97,7 +97,7 @@ def test_peers_update_address_of_node_restarted_on_another_port(nodes: list[Node
 
 
 def test_second_process_using_same_nodes_conf_refuses_to_start() -> None:
-    with running(clustrio=1, formed=False) as (node,):
+    with running_nodes(clustrio=1, formed=False) as (node,):
         code, text = run_node_until_exit(node.directory)
         assert code == 1
         assert (
@@ -122,7 +122,7 @@ CORRUPTIONS: Final[dict[str, tuple[Callable[[str], str], str]]] = {
 
 
 def test_corrupt_nodes_conf_is_reported_and_left_unchanged() -> None:
-    with running(clustrio=1, formed=False) as (node,):
+    with running_nodes(clustrio=1, formed=False) as (node,):
         node.call("CLUSTER", "ADDSLOTSRANGE", 0, 100)
         node.kill()
         path = node.directory / "nodes.conf"

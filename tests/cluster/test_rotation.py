@@ -74,7 +74,7 @@ class Node:
 
     def __init__(self, stack: ExitStack, directory: Path, files: dict[str, str]) -> None:
         self.mount = Path(mkdtemp(dir=directory)) / "current"
-        self.update(files)
+        self.update_credentials(files)
         reserved = reserve_port()
         stack.callback(reserved.release)
         self.address = Address(HOST, reserved.port)
@@ -83,7 +83,7 @@ class Node:
         access = ConnectionOptions("admin", "admin", timeout_s=GENEROUS_TIMEOUT_S)
         self.admin = stack.enter_context(Connection(Address(HOST, self.process.port), access))
 
-    def update(self, files: dict[str, str]) -> None:
+    def update_credentials(self, files: dict[str, str]) -> None:
         version = Path(mkdtemp(dir=self.mount.parent))
         for name, text in files.items():
             (version / name).write_text(text.format(mount=self.mount))
@@ -102,15 +102,15 @@ class Node:
         return int(self.admin.info()["master_repl_offset"]) >= offset
 
     def reconnect_replica(self) -> None:
-        before = self.history()
+        before = self.continuity_stats()
         assert self.admin.call("CLIENT", "KILL", "TYPE", "replica") == 1
-        wait_for(lambda: self.history() != before)
+        wait_for(lambda: self.continuity_stats() != before)
 
     def peer_count(self) -> int:
         lines = self.admin.call_str("CLUSTER", "NODES").splitlines()
         return sum(" connected" in line and "handshake" not in line for line in lines)
 
-    def history(self) -> list[str]:
+    def continuity_stats(self) -> list[str]:
         """Return the INFO fields that a restart, a failover or a new replication link would
         change.
         """
@@ -169,14 +169,14 @@ class Cluster:
         for group in (self.nodes[:1], self.nodes[1:]):
             before = {node: node.credentials_stat(kind, "reloads") for node in group}
             for node in group:
-                node.update(self.files)
+                node.update_credentials(self.files)
             for node in group:
                 node.wait_for_reload(kind, before[node])
             self._wait_for_load()
 
     def assert_invalid_files_are_ignored(self, kind: str, **files: str) -> None:
         for node in self.nodes:
-            node.update(self.files | files)
+            node.update_credentials(self.files | files)
         wait_for(lambda: all(node.credentials_stat(kind, "failing") for node in self.nodes))
         assert all("the previous ones stay in effect" in node.process.log() for node in self.nodes)
         self._wait_for_load()
@@ -213,7 +213,7 @@ class Cluster:
     @contextmanager
     def under_load(self) -> Iterator[None]:
         """Fail on any error reply, lost connection or write, failover or restart."""
-        before = [node.history() for node in self.nodes]
+        before = [node.continuity_stats() for node in self.nodes]
         is_over = threading.Event()
         with (
             application_client(self.nodes[0].address, self.access) as persistent_client,
@@ -243,7 +243,7 @@ class Cluster:
         for primary, replica in zip(self.nodes[:2], self.nodes[2:], strict=True):
             offset = int(primary.admin.info()["master_repl_offset"])
             wait_for(partial(replica.has_caught_up, offset))
-        assert [node.history() for node in self.nodes] == before
+        assert [node.continuity_stats() for node in self.nodes] == before
         for node in self.nodes:
             assert "Closing the cluster bus link" not in node.process.log()
             assert OLD not in node.process.log()

@@ -8,14 +8,14 @@ import pytest
 import trio
 from trio.testing import MockClock, memory_stream_pair
 
-from clustrio.gossip.signing import MAGIC, NONCE_BYTES, PROOF_BYTES, SignatureError
+from clustrio.gossip.signing import INITIAL_PROOF_BYTES, MAGIC, NONCE_BYTES, SignatureError
 from clustrio.node.config import Config
 from clustrio.node.config.syntax import ConfigFileError
 from clustrio.node.runtime.cluster.bus_secret import BusAuthenticator
 from clustrio.node.runtime.system.log import RedisLog
-from clustrio.tools.local.bootstrap import running
-from clustrio.tools.local.cluster import THREADS, LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.bootstrap import running_nodes
+from clustrio.tools.local.cluster import THREADS_MODE, LocalCluster
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
 
 from ..support.memory_node import MemoryNode
@@ -76,10 +76,10 @@ def test_cluster_secret_can_be_added_rotated_and_removed_without_outage() -> Non
     with LocalCluster(
         2,
         0,
-        mode=THREADS,
+        mode=THREADS_MODE,
         node_timeout_ms=LONG_NODE_TIMEOUT_MS,
         options=options,
-        _internal=NO_RELAY,
+        _internal=NO_RELAY_OPTIONS,
     ) as cluster:
         first, second = cluster.nodes
         for old, new in (('""', OLD), (OLD, NEW), (NEW, '""')):
@@ -107,7 +107,7 @@ def test_node_with_wrong_or_missing_cluster_secret_cannot_join(
     secret: str | None, reason: str
 ) -> None:
     redis = int(secret is None)
-    with running(
+    with running_nodes(
         clustrio=2 - redis, redis=redis, formed=False, timeout_ms=LONG_NODE_TIMEOUT_MS
     ) as nodes:
         member, outsider = nodes
@@ -125,7 +125,9 @@ def test_node_with_wrong_or_missing_cluster_secret_cannot_join(
         for _ in range(10):
             assert bus_response_to(member, b"RCmb" + bytes(3000)) == b""
             assert bus_response_to(member, b"GET / HTTP/1.1\r\n") == b""
-            greeting = bus_response_to(member, MAGIC + bytes(NONCE_BYTES) + b"\xff" * PROOF_BYTES)
+            greeting = bus_response_to(
+                member, MAGIC + bytes(NONCE_BYTES) + b"\xff" * INITIAL_PROOF_BYTES
+            )
             assert len(greeting) == len(MAGIC) + NONCE_BYTES
         assert member.log().count("Closing the cluster bus link") == 4
         assert NEW not in member.log()
@@ -153,7 +155,7 @@ def test_bus_handshake_disconnect_is_only_logged_the_second_time(tmp_path: Path)
 def test_secret_mismatch_does_not_trigger_suspect_on_refusal() -> None:
     options = {"cluster-secret": NEW, "cluster-suspect-on-refusal": "yes"}
     with LocalCluster(
-        4, 0, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options=options, _internal=NO_RELAY
+        4, 0, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options=options, _internal=NO_RELAY_OPTIONS
     ) as cluster:
         first, _, mismatched, crashed = cluster.nodes
         mismatched_id, crashed_id = mismatched.node_id, crashed.node_id

@@ -9,7 +9,7 @@ import pytest
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.dev.workloads.redis_py import redis_py_workload
-from clustrio.tools.local.bootstrap import running, wait_for_agreement, wait_until_ready
+from clustrio.tools.local.bootstrap import running_nodes, wait_for_agreement, wait_until_ready
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_until
 
@@ -41,7 +41,7 @@ def assert_settled(nodes: Sequence[Node], key_count: int) -> None:
 
 @pytest.fixture(scope="module")
 def shared_nodes() -> Iterator[list[Node]]:
-    with running(clustrio=3) as nodes:
+    with running_nodes(clustrio=3) as nodes:
         yield nodes
 
 
@@ -111,7 +111,7 @@ def test_atomic_migration_completes_without_loss_under_heavy_writes(nodes: list[
         with client_of(source) as counter:
             done = 0
             start_slot_migration(source, target, slot, slot)
-            while (reply := counter.call("INCR", f"{tag}counter")).kind == b":":
+            while (reply := counter.call("INCR", f"{tag}counter")).type_byte == b":":
                 done += 1
                 assert reply.number == done
                 if done % 100 == 0:
@@ -179,7 +179,7 @@ def test_migrateslots_with_two_targets_runs_two_jobs(nodes: list[Node]) -> None:
 
 
 def test_atomic_migration_is_replicated_on_source_and_target() -> None:
-    with running(clustrio=4, replicas=1, timeout_ms=1000) as nodes:
+    with running_nodes(clustrio=4, replicas=1, timeout_ms=1000) as nodes:
         source, target = nodes[:2]
         fill_with_keys(source, 5000)
         migrate_slot_range(source, target, 0, 4999)
@@ -195,7 +195,7 @@ def test_atomic_migration_is_replicated_on_source_and_target() -> None:
 
 
 def test_atomic_migration_handover_waits_for_replica_of_target() -> None:
-    with running(clustrio=4, replicas=1) as nodes:
+    with running_nodes(clustrio=4, replicas=1) as nodes:
         source, target, _, replica = nodes
         fill_with_keys(source, 1000)
         key_count = source.call_int("DBSIZE") + target.call_int("DBSIZE")

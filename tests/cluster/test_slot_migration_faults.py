@@ -14,7 +14,7 @@ import pytest
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.local.bootstrap import (
     form_cluster,
-    running,
+    running_nodes,
     wait_for_agreement,
     wait_until_ready,
 )
@@ -50,7 +50,7 @@ def test_crash_during_atomic_migration_neither_loses_nor_duplicates_keys(
     # With `no`, each write reaches the file before its reply, so it survives a crash. With
     # `everysec`, the reply may be sent first.
     options = {"appendonly": "yes", "appendfsync": "no"}
-    with running(clustrio=3, timeout_ms=1000, options=options) as nodes:
+    with running_nodes(clustrio=3, timeout_ms=1000, options=options) as nodes:
         source, target = nodes[0], nodes[2]
         fill_with_keys(source, 5000)
         with list_append_workload(nodes, threads=1, key_count=2000) as workload:
@@ -142,7 +142,7 @@ def nodes_with_cutting_proxy() -> Iterator[tuple[Node, Node, HandoverCuttingProx
     """Yield a source, a target that other nodes can only reach through the proxy, and the proxy."""
     cutter = HandoverCuttingProxy()
     options = {"appendonly": "yes"}
-    with running(clustrio=3, formed=False, timeout_ms=1000, options=options) as nodes:
+    with running_nodes(clustrio=3, formed=False, timeout_ms=1000, options=options) as nodes:
         source, target, third = nodes
         target.call("CONFIG", "SET", "cluster-announce-port", cutter.port)
         cutter.target_port = target.port

@@ -27,7 +27,9 @@ KEYS = {f"key:{number}": b"%d" % number for number in range(50)}
 @contextmanager
 def filled_cluster() -> Iterator[LocalCluster]:
     with LocalCluster(
-        mode="processes", join=True, _internal=InternalOptions(direct_clients=True, reports=True)
+        mode="processes",
+        join=True,
+        _internal=InternalOptions(clients_bypass_relay=True, reports_gossip_events=True),
     ) as cluster:
         client = cluster.client()
         for key, value in KEYS.items():
@@ -104,7 +106,7 @@ def test_top_check_and_web_ui_report_why_planner_is_waiting(
     with closing(
         DataView([Address(first.host, first.port)], ConnectionOptions(timeout_s=60))
     ) as view:
-        plan: Any = view.activity.now()["plan"]
+        plan: Any = view.activity.current_activity()["plan"]
     assert (plan["reason"], sorted(plan["zones"])) == (reason, ["zone-a", "zone-b", "zone-c"])
     wait_for(lambda: "waiting for node 6 to come up" in str(remote.describe()["plan"]))
     remote.heal(last.number)

@@ -36,7 +36,7 @@ def controlled_cluster(name: str) -> Iterator[LocalCluster]:
     cluster = LocalCluster(
         mode="processes",
         node_timeout_ms=NODE_TIMEOUT_MS,
-        _internal=InternalOptions(direct_clients=True, reports=True),
+        _internal=InternalOptions(clients_bypass_relay=True, reports_gossip_events=True),
     )
     with cluster, open_control_port(cluster, name):
         yield cluster
@@ -221,7 +221,7 @@ def test_control_port_reports_failover_events_for_redis_servers(state: Path) -> 
     servers = LocalCluster(
         server="redis-server",
         node_timeout_ms=NODE_TIMEOUT_MS,
-        _internal=InternalOptions(direct_clients=True, reports=True),
+        _internal=InternalOptions(clients_bypass_relay=True, reports_gossip_events=True),
     )
     with servers as running, open_control_port(running, "real"):
         cluster = LocalCluster.attach("real")

@@ -31,7 +31,9 @@ master_repl_offset:1000\r
 
 
 def test_prober_counters_exclude_requests_sent_by_tools() -> None:
-    assert parse_counters(INFO_REPLY) == RequestCounters(requests=40, hits=30, misses=10, keys=7)
+    assert parse_counters(INFO_REPLY) == RequestCounters(
+        requests=40, hits=30, misses=10, key_count=7
+    )
     assert parse_counters("") == RequestCounters()
 
 
@@ -58,10 +60,10 @@ async def test_prober_raises_request_rate_temporarily_after_speed_up(
     async def count(seconds: int) -> int:
         with trio.move_on_after(seconds):
             await client.run()
-        return int(str(client.report()["ok"]))
+        return int(str(client.take_stats_event()["ok"]))
 
     assert 50 <= await count(10) <= 80
-    client.speed_up()
+    client.use_active_rate()
     assert await count(4) >= 400
     assert client.is_idle is False
     assert await count(20) <= 300

@@ -7,7 +7,7 @@ import pytest
 
 from clustrio.node.http.conversation import HttpError, Request
 from clustrio.slots.slotset import SlotSet
-from clustrio.tools.common.web import AccessGuard, refusal_response
+from clustrio.tools.common.web import AccessGuard, http_error_response
 from clustrio.tools.laboratory.control.requests import (
     AddNode,
     ControlRequest,
@@ -147,7 +147,7 @@ def test_control_port_rejects_invalid_request_with_hint(
 ) -> None:
     with pytest.raises(HttpError) as refused:
         parse_control_request(method, target, body)
-    response = refusal_response(refused.value)
+    response = http_error_response(refused.value)
     assert response.status == status
     answer = json.loads(response.body)
     assert answer["error"]

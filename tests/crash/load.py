@@ -106,7 +106,7 @@ def write_until_killed(server: ServerProcess, name: str, write_count: int) -> Wr
                 keys = [b"%b:%d:%d:%d" % (name.encode(), number, turn, i) for i in range(size)]
                 unanswered.append(keys)
                 reply = call(client, keys)
-                assert reply.kind != b"-", reply
+                assert reply.type_byte != b"-", reply
                 acknowledged.append(keys)
                 unanswered.remove(keys)
                 if len(acknowledged) >= write_count:

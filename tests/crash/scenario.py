@@ -19,7 +19,7 @@ from time import perf_counter_ns, time
 import trio
 
 from clustrio.node.config import Config
-from clustrio.node.core.loop.held_replies import ReplyGuard
+from clustrio.node.core.loop.held_replies import DurabilityGuard
 from clustrio.node.machine import Machine
 from clustrio.node.runtime.persistence.persistence import ServerPersistence
 from clustrio.node.runtime.system.clock import SystemClock
@@ -36,11 +36,11 @@ DONE, NOT_LOADED, BROKEN = 0, 3, 4
 class FakeDataPlane:
     """A stand-in for the data plane."""
 
-    before_sending: Callable[[], None] | None = None
+    before_sending_replies: Callable[[], None] | None = None
 
     def __init__(self) -> None:
         self._readers: dict[int, Callable[[], None]] = {}
-        self._guard: ReplyGuard | None = None
+        self._guard: DurabilityGuard | None = None
         self._safe = 0
 
     def add_reader(self, descriptor: int, on_readable: Callable[[], None]) -> None:
@@ -49,10 +49,10 @@ class FakeDataPlane:
     def remove_reader(self, descriptor: int) -> None:
         del self._readers[descriptor]
 
-    def hold(self, guard: ReplyGuard | None) -> None:
+    def set_reply_hold_guard(self, guard: DurabilityGuard | None) -> None:
         self._guard, self._safe = guard, 0
 
-    def release(self, safe: int) -> None:
+    def release_held_replies(self, safe: int) -> None:
         self._safe = max(self._safe, safe)
 
     def poll_readers(self, seconds: float | None = 0) -> None:
@@ -62,9 +62,9 @@ class FakeDataPlane:
 
     def send(self) -> None:
         """Finish an event loop pass. Returns when the pass's reply would have been sent."""
-        if self.before_sending is not None:
-            self.before_sending()
-        end = 0 if self._guard is None else self._guard.end_pass()[0]
+        if self.before_sending_replies is not None:
+            self.before_sending_replies()
+        end = 0 if self._guard is None else self._guard.offsets_at_pass_end()[0]
         while self._guard is not None and self._safe < end:
             self.poll_readers(None)
 
@@ -79,13 +79,13 @@ class Node:
         self.machine = Machine(config, self.log, Random(1), perf_counter_ns, SystemClock())
         self.plane = FakeDataPlane()
         self.files = ServerPersistence(self.machine, self.plane, self.log, disk)
-        self.session = self.machine.connect("127.0.0.1:5000", "127.0.0.1:6379")
+        self.session = self.machine.connect_client("127.0.0.1:5000", "127.0.0.1:6379")
 
     def call(self, *args: bytes | str | int) -> DecodedReply:
         """Run a command. Returns when its reply would have been sent."""
         self.machine.clock.now_ms = int(time() * 1000)
         encoded = [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
-        data = self.machine.receive(self.session, encode_command(encoded))
+        data = self.machine.process_input(self.session, encode_command(encoded))
         self.plane.send()
         return decode_replies(data)[0]
 
@@ -97,14 +97,14 @@ class Node:
 
     async def wait_for_background_save(self) -> None:
         """Wait until no snapshot or AOF rewrite is running."""
-        while self.machine.persistence.run is not None:
+        while self.machine.persistence.background_save is not None:
             self.machine.chores.run_until(bool)
             self.plane.poll_readers(0.01)
             await trio.lowlevel.checkpoint()
 
     async def drain_aof_buffer(self) -> None:
         """Run the timer, which retries failed writes, until the AOF buffer is empty."""
-        while self.files.files.pending_bytes:
+        while self.files.aof_files.pending_bytes:
             self.tick()
             await trio.lowlevel.checkpoint()
 

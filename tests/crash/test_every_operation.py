@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.node.formats.rdb import RdbMetadata, write_snapshot
+from clustrio.node.formats.rdb import RdbMetadata, encode_snapshot_chunks
 from clustrio.node.resp.encoder import LARGE_STRING_BYTES
 from clustrio.node.runtime.persistence.snapshots import write_file
 from clustrio.node.runtime.system.disk import Disk
@@ -43,7 +43,7 @@ async def write_and_rewrite(node: Node, report: Callable[[str], None]) -> None:
     node.call("BGREWRITEAOF")
     write()
     # Wait until the new incremental AOF file is in use.
-    while (run := node.machine.persistence.run) is not None and run.snapshot is None:
+    while (run := node.machine.persistence.background_save) is not None and run.snapshot is None:
         node.plane.poll_readers(None)
     write()
     await node.wait_for_background_save()
@@ -57,7 +57,7 @@ async def do_full_sync(node: Node, report: Callable[[str], None]) -> None:
     """
     primary = MemoryNode()
     primary.call("SET", "key:2", "2")
-    snapshot = b"".join(write_snapshot(primary.machine.keyspace, RdbMetadata()))
+    snapshot = b"".join(encode_snapshot_chunks(primary.machine.keyspace, RdbMetadata()))
     if node.call("SET", "key:1", "1") == "OK":
         report("1")
     write_file(node.files.disk, "copy.rdb", [snapshot], incremental_fsync=False)
@@ -217,7 +217,7 @@ async def flush_during_rewrite(node: Node, report: Callable[[str], None]) -> Non
     state = node.machine.persistence
     node.call("MSET", "key:1", 1, "filler", bytes(100_000))
     node.call("BGREWRITEAOF")
-    while state.run is not None and state.run.snapshot is None:
+    while state.background_save is not None and state.background_save.snapshot is None:
         node.plane.poll_readers(None)
     report("1")
     node.call("FLUSHALL")
@@ -228,7 +228,7 @@ async def flush_during_rewrite(node: Node, report: Callable[[str], None]) -> Non
         await node.wait_for_background_save()
         node.machine.chores.run_until(bool)
         node.tick()
-    assert (state.rewrite_stats.count, state.run, state.rewrite_stats.last_failed) == (
+    assert (state.rewrite_stats.count, state.background_save, state.rewrite_stats.last_failed) == (
         2,
         None,
         False,

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from clustrio.tools.admin.failures import AdminError
-from clustrio.tools.admin.screen import Screen
+from clustrio.tools.admin.screen import CommandOutput
 from clustrio.tools.dev import REPOSITORY_ROOT
 
 from ..support.engines import HELM, Engine
@@ -129,7 +129,7 @@ class _ScenarioRunner:
                 )
             )
         print()
-        Screen(is_json=False).print_table(rows[0], rows[1:])
+        CommandOutput(is_json=False).print_table(rows[0], rows[1:])
         print(f"\nThe logs of the pods are in {_LOG_DIRECTORY}.")
         return int(any(f.exceeds_limit and not f.is_time for f, _ in self._worst.values()))
 

@@ -161,7 +161,7 @@ def rotate_passwords(trial: ClusterUnderTest) -> None:
         release.roll_back("1")
         release.read_credentials()
         assert new.items() <= release.credentials.items()
-    accepted = [release.setup.size - len(_login_errors(trial, each)) for each in revoked]
+    accepted = [release.setup.node_count - len(_login_errors(trial, each)) for each in revoked]
     trial.count("old passwords accepted", sum(accepted))
 
 
@@ -195,7 +195,7 @@ def restore_from(trial: ClusterUnderTest) -> None:
 
     def has_formed() -> bool:
         plans = [plan and plan.state for plan in other.plans()]
-        return plans == ["done"] * release.setup.size
+        return plans == ["done"] * release.setup.node_count
 
     try:
         setup = Setup(2, 0, has_tls=trial.deployment.setup.has_tls)
@@ -204,7 +204,7 @@ def restore_from(trial: ClusterUnderTest) -> None:
         for pod in release.pods().values():
             assert not pod.is_ready
             with Connection(pod.address, release.access("app")) as connection:
-                (reply,) = connection.replies([["SET", "early", "write"]])
+                (reply,) = connection.call_pipeline([["SET", "early", "write"]])
                 assert str(reply).startswith(("MOVED", "LOADING")), reply
         release.helm_upgrade(f"--set=restore.from={BACKUP_URL}", "--wait").assert_exit_code()
         assert other.count_missing_keys(["early"]) == 1

@@ -25,7 +25,7 @@ class Setup:
     has_tls: bool = False
 
     @property
-    def size(self) -> int:
+    def node_count(self) -> int:
         return self.shards * (self.replicas + 1)
 
 
@@ -63,7 +63,7 @@ class Deployment(Protocol):
 
     def pods(self) -> Mapping[int, Pod]: ...
 
-    def are_ready(self) -> bool:
+    def all_pods_ready(self) -> bool:
         """Return whether the expected number of pods exists, and all of them are ready."""
 
     def crash_count(self) -> int:

@@ -252,9 +252,9 @@ class Release:
                 pods[number] = Pod(number, address, machine, zone, started_at, is_ready)
         return pods
 
-    def are_ready(self) -> bool:
+    def all_pods_ready(self) -> bool:
         ready = [pod for pod in self.pods().values() if pod.is_ready]
-        return len(self._pod_objects) == len(ready) == self.setup.size
+        return len(self._pod_objects) == len(ready) == self.setup.node_count
 
     def crash_count(self) -> int:
         return sum(list(self._restarts.values())) - self._expected_crash_count
@@ -272,7 +272,7 @@ class Release:
     def drain(self, machine: str) -> None:
         try:
             self._kubectl("drain", machine, "--delete-emptydir-data", _TIMEOUT_OPTION)
-            wait_for(self.are_ready)
+            wait_for(self.all_pods_ready)
         finally:
             self._kubectl("uncordon", machine)
 
@@ -282,11 +282,11 @@ class Release:
             self._kubectl("delete", "pvc", *(f"data-{name}" for name in names), "--wait=false")
         self._kubectl("delete", "pod", *names)
 
-    def pause(self) -> None:
+    def scale_to_zero_and_back(self) -> None:
         """Stop all pods, and start them again."""
         self._kubectl("scale", f"statefulset/{self._name}", "--replicas=0")
         wait_for(lambda: not self._pod_objects)
-        self._kubectl("scale", f"statefulset/{self._name}", f"--replicas={self.setup.size}")
+        self._kubectl("scale", f"statefulset/{self._name}", f"--replicas={self.setup.node_count}")
 
     def back_up(self) -> None:
         self._run_job("backup")

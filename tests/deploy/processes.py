@@ -57,8 +57,8 @@ class ProcessDeployment:
         for each in reserved:
             self._exits.callback(each.release)
         self.setup, (self._port, self._http_port) = setup, (each.port for each in reserved)
-        self._start(range(setup.size))
-        wait_for(self.are_ready)
+        self._start(range(setup.node_count))
+        wait_for(self.all_pods_ready)
 
     def uninstall(self) -> None:
         self._stop(list(self._pods), signal.SIGKILL)
@@ -72,7 +72,7 @@ class ProcessDeployment:
     def pods(self) -> Mapping[int, Pod]:
         return dict(self._pods)
 
-    def are_ready(self) -> bool:
+    def all_pods_ready(self) -> bool:
         assert not self.crash_count(), f"a node has ended; see the logs in {self._directory}"
         for pod in list(self._pods.values()):
             with suppress(ConnectionError):
@@ -90,19 +90,19 @@ class ProcessDeployment:
     def upgrade(self) -> None:
         for number in sorted(self._pods, reverse=True):
             self.delete([number])
-            wait_for(self.are_ready)
+            wait_for(self.all_pods_ready)
 
     def reshape(self, shards: int, replicas: int) -> str:
         setup = evolve(self.setup, shards=shards, replicas=replicas)
-        names = [f"{self._name}-{number}" for number in range(setup.size)]
+        names = [f"{self._name}-{number}" for number in range(setup.node_count)]
         args = (f"--shards={shards}", f"--replicas={replicas}", "--wait-empty-except", *names)
         result = self.admin("shape", *args)
         if result.code:
             return result.out + result.err
         self.setup = setup
-        surplus = [number for number in self._pods if number >= setup.size]
+        surplus = [number for number in self._pods if number >= setup.node_count]
         self._stop(surplus, signal.SIGTERM)
-        self._start(range(len(self._pods), setup.size))
+        self._start(range(len(self._pods), setup.node_count))
         return ""
 
     def roll_back(self) -> None:
@@ -112,7 +112,7 @@ class ProcessDeployment:
         for number in self._numbers_on(machine):
             self._stop([number], signal.SIGTERM)
             self._start([number], [each for each in _MACHINES if each != machine])
-            wait_for(self.are_ready)
+            wait_for(self.all_pods_ready)
 
     def delete(self, numbers: Collection[int], *, with_volumes: bool = False) -> None:
         self._stop(numbers, signal.SIGTERM, with_volumes=with_volumes)

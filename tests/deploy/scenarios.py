@@ -83,7 +83,7 @@ def _lose_primaries(trial: ClusterUnderTest, shard_count: int) -> None:
     with trial.under_write_load(is_planned=False, may_lose=True):
         started_at = time.time()
         _delete_pods_and_volumes(trial, [shard.pods[0] for shard in shards])
-        wait_for(trial.deployment.are_ready)
+        wait_for(trial.deployment.all_pods_ready)
         trial.time("all copies again", time.time() - started_at, 20)
 
 
@@ -121,7 +121,9 @@ def _accept_shard_loss_manually(trial: ClusterUnderTest, lost_id: str, survivor:
         reasons = [
             plan.reason if plan and plan.state == "blocked" else "" for plan in trial.plans()
         ]
-        return len(reasons) == trial.deployment.setup.size and all("the loss" in r for r in reasons)
+        return len(reasons) == trial.deployment.setup.node_count and all(
+            "the loss" in r for r in reasons
+        )
 
     wait_for(is_blocked, POLL_INTERVAL_S)
     assert trial.lines(survivor.address)[lost_id].slots
@@ -140,9 +142,9 @@ def _count_premature_removals(trial: ClusterUnderTest) -> Iterator[None]:
         while not stop_event.wait(POLL_INTERVAL_S):
             for pod in [each for each in trial.deployment.pods().values() if each.number >= first]:
                 with suppress(AdminError), trial.connect(pod.address, 1) as connection:
-                    sizes[pod] = connection.number("DBSIZE")
+                    sizes[pod] = connection.call_for_int("DBSIZE")
 
-    first = trial.deployment.setup.size
+    first = trial.deployment.setup.node_count
     with run_in_thread(watch):
         yield
     removed = [pod for pod in sizes if pod not in trial.deployment.pods().values()]
@@ -163,7 +165,7 @@ def _wait_for_plan_step(trial: ClusterUnderTest, step_text: str) -> None:
 
     def has_begun() -> bool:
         plans = [plan for plan in trial.plans() if plan is not None]
-        is_over = trial.deployment.are_ready() and all(plan.state == "done" for plan in plans)
+        is_over = trial.deployment.all_pods_ready() and all(plan.state == "done" for plan in plans)
         return is_over or any(step_text in plan.reason for plan in plans)
 
     trial.wait_for_planner(has_begun)
@@ -354,7 +356,7 @@ def reinstall(trial: ClusterUnderTest) -> None:
     """The volumes survive scaling to zero, and even uninstalling the release with its Secrets."""
     release = trial.deployment
     assert isinstance(release, Release)
-    release.pause()
+    release.scale_to_zero_and_back()
     trial.settle()
     release.uninstall(with_volumes=False)
     release.install(release.setup)

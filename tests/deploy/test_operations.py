@@ -56,7 +56,7 @@ def test_cluster_await_restore_rejects_clients_and_restores_only_once(
         patch.setattr(deployment, "are_ready", lambda: True)
         deployment.install(Setup(2, 1, is_durable=is_durable))
     admin("shape", "--wait").assert_exit_code()
-    assert not deployment.are_ready()
+    assert not deployment.all_pods_ready()
     assert "LOADING" in deployment.call("SET", "key", "too early")
     assert "rejects clients" in admin("check").assert_exit_code(1).out
     assert (
@@ -66,9 +66,9 @@ def test_cluster_await_restore_rejects_clients_and_restores_only_once(
     options = ("--if-waiting", "--replace", "--yes")
     admin("restore", str(tmp_path / "missing"), *options).assert_exit_code(1)
     admin("restore", backups, *options, "--dry-run").assert_exit_code()
-    assert not deployment.are_ready()
+    assert not deployment.all_pods_ready()
     admin("restore", backups, *options).assert_exit_code()
-    wait_for(deployment.are_ready)
+    wait_for(deployment.all_pods_ready)
     assert "saved" in deployment.call("GETSET", "key", "newer")
     assert deployment.call("FT._LIST").count("index") == 2
     for source in (backups, str(tmp_path / "missing")):

@@ -61,7 +61,7 @@ def test_cluster_shape_reports_missing_nodes_and_unsafe_removals(tmp_path: Path)
         report = admin("shape", "--replicas=1", "--wait", "--json").assert_exit_code().document
         assert (report["state"], len(report["spares"])) == ("done", 1)
         # The spare only becomes ready on its next tick, which may come after the others are done.
-        wait_for(deployment.are_ready)
+        wait_for(deployment.all_pods_ready)
         output = (
             admin("shape", "--timeout=0.5", "--wait-empty-except", "cache-0", "cache-2")
             .assert_exit_code(1)

@@ -76,7 +76,7 @@ def test_chart_non_admin_users_cannot_reconfigure_cluster(node: Address, user: s
     ]
     with Connection(node, ConnectionOptions(user, f"{user}-password")) as connection:
         assert connection.info("all")
-        replies = connection.replies([command.split() for command in denied])
+        replies = connection.call_pipeline([command.split() for command in denied])
     with Connection(node, ConnectionOptions("admin", "admin-password")) as connection:
         connection.call("ACL", "LOG", "RESET")
     assert [str(reply).split()[0] for reply in replies] == ["NOPERM"] * len(denied)
@@ -92,4 +92,4 @@ def test_chart_backup_user_has_all_permissions_needed_for_backup(
 
 def test_chart_disables_default_user(node: Address) -> None:
     with Connection(node, ConnectionOptions()) as connection:
-        assert str(connection.replies([["GET", "key"]])[0]).startswith("NOAUTH")
+        assert str(connection.call_pipeline([["GET", "key"]])[0]).startswith("NOAUTH")

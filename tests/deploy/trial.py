@@ -16,7 +16,7 @@ from clustrio.node.client.topology import Topology
 from clustrio.slots.address import Address
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.admin.connection import Connection
-from clustrio.tools.admin.diagnosis import maybe_plan
+from clustrio.tools.admin.diagnosis import maybe_read_cluster_plan
 from clustrio.tools.admin.failures import AdminError
 from clustrio.tools.common.wire import Argument, Reply
 from clustrio.tools.dev.workloads.checked import CheckedWorkload, NewKeys
@@ -114,7 +114,7 @@ class ClusterUnderTest:
         for address in self.addresses():
             try:
                 with self.connect(address, 5) as connection:
-                    yield maybe_plan(connection)
+                    yield maybe_read_cluster_plan(connection)
             except AdminError:
                 yield None
 
@@ -137,12 +137,14 @@ class ClusterUnderTest:
 
         def is_settled() -> bool:
             return (
-                self.deployment.are_ready()
+                self.deployment.all_pods_ready()
                 and all(
                     plan and (plan.state, plan.shards, plan.replicas) == goal
                     for plan in self.plans()
                 )
-                and all(len(self.lines(address)) == setup.size for address in self.addresses())
+                and all(
+                    len(self.lines(address)) == setup.node_count for address in self.addresses()
+                )
             )
 
         self.wait_for_planner(is_settled)
@@ -192,7 +194,7 @@ class ClusterUnderTest:
         replies = []
         for address, commands in by_owner.items():
             with self.connect(address) as connection:
-                replies += connection.replies(commands)
+                replies += connection.call_pipeline(commands)
         return replies
 
     def fill(self) -> None:

@@ -89,7 +89,7 @@ class ClientGroup:
 
 def _push_type(reply: Reply) -> bytes:
     """Return the type of a push message, or an empty string for a regular reply."""
-    if reply.kind not in (b">", b"*") or not isinstance(reply.value, tuple) or not reply.value:
+    if reply.type_byte not in (b">", b"*") or not isinstance(reply.value, tuple) or not reply.value:
         return b""
     first_item = reply.items[0].value
     return first_item if isinstance(first_item, bytes) and first_item in _PUSH_TYPES else b""
@@ -103,7 +103,7 @@ def _split_replies_and_pushes(replies: Sequence[Reply]) -> ReceivedMessages:
         names = sorted((push.items[1] for push in pushes), key=repr)
         counts = [push.items[2] for push in pushes]
         pushes = [
-            Reply(push.kind, (push.items[0], name, count))
+            Reply(push.type_byte, (push.items[0], name, count))
             for push, name, count in zip(pushes, names, counts, strict=True)
         ]
     return ReceivedMessages(
@@ -117,9 +117,9 @@ def _normalize_pushes(received: ReceivedMessages) -> ReceivedMessages:
     pushes: list[Reply] = []
     for push in received.pushes:
         keys = push.items[-1]
-        if keys.kind == b"*" and isinstance(keys.value, tuple):
+        if keys.type_byte == b"*" and isinstance(keys.value, tuple):
             head = push.items[:-1]
-            pushes += [Reply(push.kind, (*head, Reply(b"*", (key,)))) for key in keys.value]
+            pushes += [Reply(push.type_byte, (*head, Reply(b"*", (key,)))) for key in keys.value]
         else:
             pushes.append(push)
     return ReceivedMessages(received.replies, tuple(sorted(pushes, key=repr)))

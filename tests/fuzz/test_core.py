@@ -49,7 +49,7 @@ def _corrupt_restore_request(rng: Random) -> bytes:
 def _request_from_syntax(command: Command, rng: Random) -> bytes:
     """Return a request that contains most of the tokens in the command's syntax."""
     args = command.full_name.upper().encode().split(b"|")
-    for token in _find_syntax_tokens(command.spec.args):
+    for token in _find_syntax_tokens(command.spec.args_syntax):
         while rng.random() < 0.85:
             is_key = "key" in token
             args.append(
@@ -67,7 +67,7 @@ def _sample_requests(rng: Random) -> list[bytes]:
         requests += [
             random_request(lines, rng, has_scripts=True) for _ in range(_REQUESTS_PER_KIND)
         ]
-    top = MemoryNode().machine.gate.commands.values()
+    top = MemoryNode().machine.gate.commands_by_original_name.values()
     commands = [each for command in top for each in (command, *command.subcommands.values())]
     commands = [command for command in commands if command.full_name != _SLOW_COMMAND]
     commands.sort(key=lambda command: command.full_name)  # Their order depends on earlier imports.
@@ -81,9 +81,9 @@ def _send_in_chunks(client: MemoryClient, data: bytes, rng: Random) -> bool:
     replies = b""
     cuts = sorted((rng.randrange(len(data) + 1), rng.randrange(len(data) + 1)))
     for chunk in (data[: cuts[0]], data[cuts[0] : cuts[1]], data[cuts[1] :]):
-        replies += client.machine.receive(client.session, chunk)
+        replies += client.machine.process_input(client.session, chunk)
         while client.session.has_runnable_requests:
-            replies += client.machine.proceed(client.session)
+            replies += client.machine.run_backlog(client.session)
     return bool(replies)
 
 
@@ -105,10 +105,10 @@ def test_fuzzed_requests_raise_no_exceptions_in_memory_node(
         if rng.random() < 0.2:
             position = rng.randrange(len(data))
             data = data[:position] + rng.randbytes(rng.randrange(3)) + data[position + 1 :]
-        client.session.turn_bytes = rng.choice((50, 1 << 20))
+        client.session.reply_bytes_per_turn_max = rng.choice((50, 1 << 20))
         answered += _send_in_chunks(client, data, rng)
         if client.session.state or client.session.wait is not None or rng.random() < 0.1:
-            node.machine.disconnect(client.session)
+            node.machine.disconnect_client(client.session)
             client = node.connect()
         node.advance(rng.randrange(100))
         node.tick()

@@ -22,8 +22,8 @@ from clustrio.node.formats.rdb import (
     RdbMetadata,
     ReadOptions,
     SnapshotReader,
+    encode_snapshot_chunks,
     encode_value,
-    write_snapshot,
 )
 from clustrio.node.formats.rewriting import CommandLayout, encode_dataset_as_commands
 from clustrio.node.migration.imports import SlotImport
@@ -89,10 +89,13 @@ class _RandomWorkload:
         """Delete the values that Redis can't load, since an occasional command comes from any
         family.
         """
-        for database in (*self.keyspace.existing_databases(), *self.keyspace.staged_databases):
+        for database in (
+            *self.keyspace.existing_databases(),
+            *self.keyspace.import_staging_databases,
+        ):
             for key, value, _ in [*database.items()]:
                 if isinstance(value, Value):
-                    database.remove(key)
+                    database.remove_even_if_expired(key)
 
     def run_random_operation(self) -> None:
         """Run a few commands, or occasionally a rarer operation such as eviction."""
@@ -123,7 +126,7 @@ class _RandomWorkload:
         elif way < 0.2:
             batch = [[b"EVAL", _PCALL_SCRIPT, b"0", *args] for args in batch]
         self.node.take_batches()
-        assert b"internal error" not in self.node.receive(*batch)
+        assert b"internal error" not in self.node.send_undecoded(*batch)
         self.node.session.may_block = False  # EXEC has allowed it again.
 
     def _expire(self) -> None:
@@ -157,7 +160,9 @@ class _RandomWorkload:
     def _export_slot(self) -> None:
         slots = [key_slot(self.random.choice(_TAGS))]
         for database in self.keyspace.existing_databases():
-            self.machine.parts[NodeContext].garbage.take(database.take_slots(slots))
+            self.machine.parts[NodeContext].lazy_free.enqueue_removed_keys(
+                database.take_slots(slots)
+            )
 
     def _start_or_finish_import(self) -> None:
         """Start importing a slot, or finish the current import."""
@@ -167,13 +172,15 @@ class _RandomWorkload:
             return
         # Use an empty slot, so that each key appears only once in the file.
         tag = b"{%d}" % self.random.getrandbits(30)
-        while any(each.keys_in_slot(key_slot(tag)) for each in self.keyspace.existing_databases()):
+        while any(
+            each.count_keys_in_slot(key_slot(tag)) for each in self.keyspace.existing_databases()
+        ):
             tag = b"{%d}" % self.random.getrandbits(30)
         parts = self.machine.parts
         self._import = SlotImport(parts[NodeContext], parts[Eviction], [key_slot(tag)])
-        values = [self.node.session.db.stored(key) for key in self._some_keys()]
+        values = [self.node.session.db.get_even_if_expired(key) for key in self._some_keys()]
         for number, value in enumerate(values):
-            self._import.apply([b"%b%d" % (tag, number), b"0", encode_value(value)])
+            self._import.store_chunk([b"%b%d" % (tag, number), b"0", encode_value(value)])
         self.keyspace.effects.deliver()
 
 
@@ -194,8 +201,8 @@ def _keyspace_contents(keyspace: Keyspace) -> dict[object, object]:
                 value.rename(key)
             digest = value_digest(EMPTY_DIGEST, value, False)
             found[database.index, key] = digest, expire_at_ms, details(value)
-        for name, each in database.metadata.items():
-            found[database.index, name, "metadata"] = [*each.command]
+        for name, each in database.extension_metadata.items():
+            found[database.index, name, "metadata"] = [*each.recreate_command]
     return found
 
 
@@ -215,7 +222,10 @@ def _load_contents(node: MemoryNode, file: bytes) -> dict[object, object]:
             commands += more
         for command in commands:
             replay.apply(command)
-    return {**_keyspace_contents(machine.keyspace), "functions": [*machine.functions.sources()]}
+    return {
+        **_keyspace_contents(machine.keyspace),
+        "functions": [*machine.functions.library_sources()],
+    }
 
 
 def _take_snapshots(seed: int, families: list[str], count: int) -> Iterator[tuple[bytes, bytes]]:
@@ -228,34 +238,34 @@ def _take_snapshots(seed: int, families: list[str], count: int) -> Iterator[tupl
     random = Random(seed)
     workload = _RandomWorkload(random, families)
     snapshots, keyspace = workload.machine.snapshots, workload.keyspace
-    snapshots.connect(lambda block: lambda: block)
+    snapshots.set_spill_function(lambda block: lambda: block)
     while count:
         workload.fill()
         if families is _NATIVE_FAMILIES:
             workload.delete_extension_values()
-        functions = workload.machine.functions.sources()
+        functions = workload.machine.functions.library_sources()
         if is_rdb := random.random() < 0.8 or families is _NATIVE_FAMILIES:
-            atomic_chunks = write_snapshot(keyspace, RdbMetadata(), functions=functions)
+            atomic_chunks = encode_snapshot_chunks(keyspace, RdbMetadata(), functions=functions)
         else:
             atomic_chunks = encode_dataset_as_commands(keyspace, functions)
         expected, chunks = b"".join(atomic_chunks), list[bytes]()
-        snapshot = snapshots.begin(
+        snapshot = snapshots.start_offset(
             RdbLayout(RdbMetadata(), functions=functions) if is_rdb else CommandLayout(functions),
             tuple,
             large_value_bytes=random.choice((0, 500, 20_000, 1 << 30)),
         )
         snapshot.chunk_bytes = random.choice((1, 1000))
         ends_early, pace = random.random() < 0.2, random.choice((1, 5, 30))
-        while not (snapshot.is_complete or snapshot.is_aborted):
+        while not (snapshot.is_fully_read or snapshot.is_aborted):
             workload.run_random_operation()
             for _ in range(random.randrange(2 * pace + len(chunks) // 10)):
                 snapshot.step()
-            chunks.append(snapshot.take())
+            chunks.append(snapshot.take_ready_bytes())
             if ends_early and random.random() < 0.1:
                 snapshot.abort()
                 workload.run_random_operation()
         assert snapshot.failure is None
-        if snapshot.is_complete:
+        if snapshot.is_fully_read:
             count -= 1
             yield b"".join(chunks), expected
 
@@ -291,9 +301,11 @@ def test_no_command_modifies_key_before_running_snapshot_saves_it(
         node.call("FLUSHALL")
         for batch in draw_batches(family, random, 40):
             node.advance(1)
-            expected = b"".join(write_snapshot(keyspace, metadata, checksum=False))
-            snapshot = node.machine.snapshots.begin(RdbLayout(metadata, checksum=False), tuple)
-            node.receive(batch[0])
+            expected = b"".join(encode_snapshot_chunks(keyspace, metadata, checksum=False))
+            snapshot = node.machine.snapshots.start_offset(
+                RdbLayout(metadata, checksum=False), tuple
+            )
+            node.send_undecoded(batch[0])
             node.machine.chores["snapshot"].step(bool)
             file = snapshot.take_batch(1 << 30)
             # The order of keys may differ, and a database may be selected again.

@@ -17,7 +17,7 @@ from clustrio.node.formats.rdb import (
     RdbMetadata,
     ReadOptions,
     SnapshotReader,
-    write_snapshot,
+    encode_snapshot_chunks,
 )
 from clustrio.node.formats.rewriting import encode_dataset_as_commands
 from clustrio.node.persistence.replay import CommandReplayer
@@ -87,7 +87,7 @@ def _copy_by_each_method(
     other.apply([b"FLUSHALL"])
     sink = KeyspaceSink(other.keyspace, now_ms=START_MS, drop_expired=False)
     reader = SnapshotReader(ReadOptions(), sink)
-    reader.feed(b"".join(write_snapshot(keyspace, RdbMetadata(), compress=False)))
+    reader.feed(b"".join(encode_snapshot_chunks(keyspace, RdbMetadata(), compress=False)))
     reader.finish()
     yield "a snapshot"
 
@@ -102,7 +102,7 @@ def _copy_by_each_method(
 def _keys_with_extension_type(node: MemoryNode) -> list[bytes]:
     """The keys whose type is that of an extension."""
     database = node.machine.keyspace.database(0)
-    return [key for key in KEYS if isinstance(database.stored(key), Value)]
+    return [key for key in KEYS if isinstance(database.get_even_if_expired(key), Value)]
 
 
 def _format_batch(batch: list[Command]) -> str:
@@ -129,7 +129,7 @@ def test_values_are_identical_after_replication_dump_rdb_and_aof_rewrite(
         node.call("FLUSHALL")
         for batch in draw_batches(family, random, _REQUESTS_PER_ROUND):
             print(_format_batch(batch))
-            assert b"internal error" not in node.receive(*batch)
+            assert b"internal error" not in node.send_undecoded(*batch)
             replica.apply(*_take_propagated_commands(node))
             assert data_digest(replica.keyspace) == data_digest(keyspace), "the replica differs"
         for method in _copy_by_each_method(keyspace, node, other):
@@ -165,13 +165,13 @@ def test_accounted_memory_of_extension_value_matches_allocation(
     for number in range(rounds):
         node.call("DEL", *KEYS)
         for batch in draw_batches(family, random, _REQUESTS_PER_ROUND):
-            node.receive(*batch)
+            node.send_undecoded(*batch)
             if number % 5 and _keys_with_extension_type(node):
                 break  # A new value shows what its objects cost.
-        node.receive(*draw_reads(family, random, 5))
+        node.send_undecoded(*draw_reads(family, random, 5))
         for key in _keys_with_extension_type(node):
             before = _memory_usage(node)
-            node.receive([b"DEL", key])
+            node.send_undecoded([b"DEL", key])
             after = _memory_usage(node)
             freed, counted = before[0] - after[0], before[1] - after[1]
             assert freed < 1.15 * counted + 100

@@ -6,7 +6,7 @@ from typing import Final, TypeVar
 from clustrio.gossip import limits, messages
 from clustrio.gossip.inputs import LinkAccepted, MessageReceived
 from clustrio.gossip.wire import decode_untrusted, encode
-from clustrio.slots.history import NO_TIP, START_COUNT_MAX, Tip
+from clustrio.slots.history import NO_TIP, PRIMARY_START_COUNT_MAX, BranchTip
 
 from ..support.gossip_world import SimNode, World, id_of
 
@@ -78,14 +78,14 @@ class PacketForger:
             sender=victim.core.node_id,
             current_epoch=self._either(state.current_epoch, self._random_boundary_value()),
             config_epoch=self._either(shown.config_epoch, self._random_boundary_value()),
-            offset=self._either(victim.own_offset, self._random_boundary_value()),
+            replication_offset=self._either(victim.own_offset, self._random_boundary_value()),
             port=pick((6379, 0, 1, 65_535)),
             cport=pick((16_379, 0, 1, 65_535)),
             flags=pick((messages.NodeFlag.PRIMARY, messages.NodeFlag.REPLICA, 0, 65_535)),
             ip=pick(("", victim.ip, "10.9.9.9", "x-y.z_%:", "0.0.0.0")),
             pport=pick((0, 6380, 65_535)),
             cluster_ok=pick((True, False)),
-            message_flags=pick(range(8)) | pick((0, messages.MessageFlag.HAS_HISTORY)),
+            message_flags=pick(range(8)) | pick((0, messages.MessageFlag.SUPPORTS_DATA_HISTORY)),
             slots=self._either(shown.slots, self._random_slots()),
             replica_of=self._either(state.myself.replica_of, pick((None, self._random_node_id()))),
             promise_request_id=pick((0, 1, 255)),
@@ -110,15 +110,15 @@ class PacketForger:
 
     def _extensions(self) -> tuple[messages.Extension, ...]:
         pick = self._random.choice
-        branch = pick((NO_TIP.branch, "f" * 16))
-        tip = Tip(
+        branch = pick((NO_TIP.branch_id, "f" * 16))
+        tip = BranchTip(
             self._random_boundary_value(),
-            pick((0, START_COUNT_MAX)),
+            pick((0, PRIMARY_START_COUNT_MAX)),
             self._random_boundary_value(),
             branch,
         )
         extensions: tuple[messages.Extension, ...] = (
-            messages.DataTip(tip, pick((True, False))),
+            messages.HistoryTipExtension(tip, pick((True, False))),
             messages.Hostname(pick(("", "h" * limits.MAX_NAME_CHARS, "-."))),
             messages.HumanNodename(pick(("", "n" * limits.MAX_NAME_CHARS, "a/b_c"))),
             messages.ShardId(self._random_node_id()),

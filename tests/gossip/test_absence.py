@@ -79,7 +79,7 @@ def test_pongs_queued_during_pause_do_not_count_toward_majority() -> None:
     world.run(100)
     world.cut("A")
     world.run(3 * TIMEOUT_MS)
-    assert world.owner(0) == {"D"}
+    assert world.perceived_owners(0) == {"D"}
     sim.changes.clear()
     # The timer fires first, and the queued messages are delivered slightly later.
     inbox, sim.inbox = sim.inbox, []

@@ -45,12 +45,12 @@ def test_restarted_primary_compares_data_before_starting_history_branch() -> Non
     sim = restart(world, "A", 10)
     sim.is_loading = True
     world.run(3 * TIMEOUT_MS)
-    assert phase_history(sim) == [Phase.COMPARING]
+    assert phase_history(sim) == [Phase.COMPARING_DATA]
     assert StartHistoryBranch() not in sim.changes
     sim.is_loading = False
     run_until_serving(world, sim)
     assert phase_history(sim)[-1] is Phase.SERVING
-    assert Phase.YIELDING not in phase_history(sim)
+    assert Phase.YIELDING_TO_REPLICA not in phase_history(sim)
     assert sim.changes.index(StartHistoryBranch()) < sim.changes.index(PhaseChanged(Phase.SERVING))
     assert sim.changes.count(StartHistoryBranch()) == 1
 
@@ -59,7 +59,7 @@ def test_restarted_primary_with_stale_data_rejoins_as_replica() -> None:
     world = formed_cluster()
     sim = restart(world, "A", 9)
     run_until_serving(world, sim)
-    assert phase_history(sim)[-2:] == [Phase.YIELDING, Phase.SERVING]
+    assert phase_history(sim)[-2:] == [Phase.YIELDING_TO_REPLICA, Phase.SERVING]
     assert sim.myself.is_replica
     assert StartHistoryBranch() not in sim.changes
 
@@ -84,7 +84,7 @@ def test_restarted_primary_can_wait_indefinitely_to_compare_with_replica() -> No
     world.kill("D")
     sim = restart(world, "A", 10)
     world.run(12 * TIMEOUT_MS)
-    assert phase_history(sim) == [Phase.COMPARING]
+    assert phase_history(sim) == [Phase.COMPARING_DATA]
     world.start("D")
     run_until_serving(world, sim)
     assert sim.myself.is_primary
@@ -128,7 +128,7 @@ def test_invalid_phase_transition_fails_assertion_and_has_no_effect() -> None:
     for old, new in permutations(Phase, 2):
         is_rejected = (
             (new is Phase.FENCED and old is not Phase.SERVING)
-            or (new in (Phase.COMPARING, Phase.YIELDING) and old in compared)
+            or (new in (Phase.COMPARING_DATA, Phase.YIELDING_TO_REPLICA) and old in compared)
             or (new is Phase.REJOINING and old in opened)
         )
         core.state.availability.phase, turn = old, core._start_turn(world.now)

@@ -7,7 +7,7 @@ import pytest
 from clustrio.gossip import claims, commands, events, failure, messages
 from clustrio.gossip.inputs import MessageReceived
 from clustrio.gossip.state import bitmap_to_mask, mask_to_bitmap
-from clustrio.tools.laboratory.sim.bug_injection import inject_bugs, skip_assertions
+from clustrio.tools.laboratory.sim.bug_injection import disable_core_assertions, inject_bugs
 from clustrio.tools.laboratory.sim.bugs import BUGS
 
 from ..support.gossip_world import SimNode, World, header, id_of
@@ -116,10 +116,10 @@ def ignore_rival_win() -> bool:
 def keep_retry_timer() -> bool:
     world = formed_cluster(3, 2)
     world.kill("A")
-    world.run_until(lambda: world.owner(0) == {"D"})
+    world.run_until(lambda: world.perceived_owners(0) == {"D"})
     world.run(500)
     world.kill("D")
-    return world.run_until(lambda: world.owner(0) == {"G"}, 20_000) > 2 * TIMEOUT_MS
+    return world.run_until(lambda: world.perceived_owners(0) == {"G"}, 20_000) > 2 * TIMEOUT_MS
 
 
 def no_update_on_refusal() -> bool:
@@ -157,7 +157,7 @@ def trust_stale_links() -> bool:
     """B's old report that A is failing reaches C late, when A is healthy."""
     world = formed_cluster()
     sim = world.sims["C"]
-    link = sim.view_of("B").inbound
+    link = sim.view_of("B").inbound_link
     assert link is not None
     old_view = messages.GossipEntry(
         id_of("A"), 0, 0, "10.0.0.1", 6379, 16_379, messages.NodeFlag.PFAIL
@@ -165,7 +165,7 @@ def trust_stale_links() -> bool:
     world.cut_pair("B", "C")
     world.run(2 * TIMEOUT_MS)
     sim.receive(MessageReceived(link.link_id, messages.Ping(world.sims["B"].header(), (old_view,))))
-    return id_of("B") in sim.core.state.reports.get(sim.view_of("A"), {})
+    return id_of("B") in sim.core.state.failure_reports.get(sim.view_of("A"), {})
 
 
 def two_manual_failovers() -> bool:
@@ -217,7 +217,7 @@ def vote_before_sync() -> bool:
     while not world.events(events.VoteGranted, "B"):
         world.run(1)
     voter = world.sims["B"]
-    return voter.disk.durable.last_vote_epoch < voter.core.state.last_vote_epoch
+    return voter.disk.synced_content.last_vote_epoch < voter.core.state.last_vote_epoch
 
 
 def vote_twice() -> bool:
@@ -235,7 +235,7 @@ def vote_after_candidacy() -> bool:
     winner = world.sims["D"]
     winner.run_command_ok(commands.Failover(force=True))
     world.run_until(lambda: winner.myself.is_primary)
-    world.simulated.record.clear()
+    world.simulated.event_trace.clear()
     fields = {"current_epoch": winner.myself.config_epoch, "replica_of": id_of("B")}
     flags = {"message_flags": messages.MessageFlag.FORCEACK, "config_epoch": 80}
     winner.receive_from("E", messages.FailoverAuthRequest(header("E", **fields, **flags)))
@@ -431,7 +431,7 @@ def old_promise_forces_full_timeout() -> bool:
 def test_gossip_bug_symptom_appears_only_when_bug_is_injected(name: str) -> None:
     has_symptom: Callable[[], bool] = globals()[name]
     assert not has_symptom()
-    with inject_bugs(BUGS[name], skip_assertions):
+    with inject_bugs(BUGS[name], disable_core_assertions):
         assert has_symptom()
 
 

@@ -41,12 +41,12 @@ def test_acquired_slot_is_synced_to_disk_before_it_is_claimed(
     sim.keys = {0: 1}
     sim.run_command_ok(commands.SetSlotImporting(1, id_of("A")))
     before = sim.myself.slot_mask, sim.myself.config_epoch
-    answer, outputs = sim.core.command(request_to_own, sim.world.queue.now)
+    answer, outputs = sim.core.run_command(request_to_own, sim.world.queue.now)
     assert isinstance(answer, commands.Done)
     assert (sim.myself.slot_mask != before[0], sim.myself.config_epoch) == (True, before[1])
-    assert outputs.must_sync
-    assert outputs.save is not None
-    assert bitmap_to_mask(outputs.save.myself.slots) == sim.myself.slot_mask
+    assert outputs.must_fsync
+    assert outputs.state_to_save is not None
+    assert bitmap_to_mask(outputs.state_to_save.myself.slots) == sim.myself.slot_mask
 
 
 @pytest.mark.parametrize(("knows_epoch", "must_sync"), [(False, True), (True, False)])
@@ -67,9 +67,9 @@ def test_setslot_node_on_source_syncs_to_disk_unless_target_epoch_is_newer(
         target.run_command_ok(commands.BumpEpoch())
         world.run(1_000)
     assert (source.view_of("A").config_epoch > source.myself.config_epoch) is knows_epoch
-    answer, outputs = source.core.command(commands.SetSlotNode(slot, id_of("A")), world.now)
+    answer, outputs = source.core.run_command(commands.SetSlotNode(slot, id_of("A")), world.now)
     assert isinstance(answer, commands.Done)
-    assert outputs.must_sync is must_sync
+    assert outputs.must_fsync is must_sync
 
 
 @pytest.mark.parametrize(("added", "must_sync"), [(-1, True), (0, True), (1, False)])
@@ -83,13 +83,13 @@ def test_losing_withheld_slot_syncs_to_disk_unless_claim_has_newer_epoch(
     sim = world.sims["A"]
     sim.run_command_ok(commands.SetSlotMigrating(0, id_of("B")))
     sim.run_command_ok(commands.BumpEpoch())
-    assert sim.core.state.withheld_slots == {0}
+    assert sim.core.state.unadvertised_slots == {0}
     turn = sim.core._start_turn(world.now)
     epoch = sim.myself.config_epoch + added
     mask = sim.view_of("B").slot_mask | 1
     on_claim(turn, sim.view_of("B"), epoch, mask_to_bitmap(mask))
     assert not sim.myself.slot_mask & 1
-    assert turn.must_sync is must_sync
+    assert turn.must_fsync is must_sync
 
 
 @pytest.mark.parametrize(("difference", "wins"), [(-1, False), (0, False), (1, True)])

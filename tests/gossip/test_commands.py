@@ -45,9 +45,9 @@ def test_invalid_cluster_command_is_rejected_and_changes_nothing(
     world: World, name: str, request_: commands.Request, text: str
 ) -> None:
     sim = world.sims[name]
-    before = sim.core.stored()
-    assert sim.command(request_) == commands.Refused(text)
-    assert sim.core.stored() == before
+    before = sim.core.to_stored_cluster()
+    assert sim.run_command(request_) == commands.Refused(text)
+    assert sim.core.to_stored_cluster() == before
 
 
 def test_addslots_is_rejected_on_replica() -> None:
@@ -55,14 +55,17 @@ def test_addslots_is_rejected_on_replica() -> None:
     world.sims["A"].run_command_ok(commands.DelSlots((0,)))
     world.run(1_000)
     world.sims["B"].core.state.assign_slots(1, None)
-    assert isinstance(world.sims["B"].command(commands.AddSlots((0,))), commands.Refused)
+    assert isinstance(world.sims["B"].run_command(commands.AddSlots((0,))), commands.Refused)
 
 
 def test_set_config_epoch_succeeds_only_once_on_new_node() -> None:
     (sim,) = World().add("A")
-    assert sim.command(commands.SetConfigEpoch(7)) == commands.Done()
-    assert (sim.disk.durable.current_epoch, sim.disk.durable.myself.config_epoch) == (7, 7)
-    assert sim.command(commands.SetConfigEpoch(8)) == commands.Refused(
+    assert sim.run_command(commands.SetConfigEpoch(7)) == commands.Done()
+    assert (sim.disk.synced_content.current_epoch, sim.disk.synced_content.myself.config_epoch) == (
+        7,
+        7,
+    )
+    assert sim.run_command(commands.SetConfigEpoch(8)) == commands.Refused(
         "Node config epoch is already non-zero"
     )
 
@@ -73,10 +76,10 @@ def test_cluster_failover_requires_force_if_primary_is_down() -> None:
     world.run(3_000)
     replica = world.sims["D"]
     text = "Master is down or failed, please use CLUSTER FAILOVER FORCE"
-    assert replica.command(commands.Failover()) == commands.Refused(text)
+    assert replica.run_command(commands.Failover()) == commands.Refused(text)
     replica.run_command_ok(commands.Failover(force=True))
     world.run(100)
-    assert world.owner(0) == {"D"}
+    assert world.perceived_owners(0) == {"D"}
 
 
 def test_cluster_failover_is_rejected_if_primary_is_unknown() -> None:
@@ -84,7 +87,7 @@ def test_cluster_failover_is_rejected_if_primary_is_unknown() -> None:
     sim = world.sims["B"]
     sim.myself.replica_of = X
     text = "I'm a replica but my master is unknown to me"
-    assert sim.command(commands.Failover(force=True)) == commands.Refused(text)
+    assert sim.run_command(commands.Failover(force=True)) == commands.Refused(text)
 
 
 def test_setslot_reports_and_saves_migrating_and_importing_slots() -> None:
@@ -94,8 +97,8 @@ def test_setslot_reports_and_saves_migrating_and_importing_slots() -> None:
     sim.run_command_ok(commands.SetSlotImporting(9_000, B))
     marks = [c for c in sim.changes if isinstance(c, OpenSlotsChanged)][-1]
     assert marks == OpenSlotsChanged(((4, B),), ((9_000, B),))
-    assert sim.disk.durable.migrating_to == ((4, B),)
-    assert sim.disk.durable.importing_from == ((9_000, B),)
+    assert sim.disk.synced_content.migrating_to == ((4, B),)
+    assert sim.disk.synced_content.importing_from == ((9_000, B),)
     sim.run_command_ok(commands.SetSlotStable(4))
     sim.run_command_ok(commands.SetSlotStable(9_000))
     marks = [c for c in sim.changes if isinstance(c, OpenSlotsChanged)][-1]
@@ -121,11 +124,11 @@ def test_publish_goes_to_all_nodes_and_spublish_only_to_own_shard(
 def test_publish_uses_only_outbound_link_to_preserve_message_order() -> None:
     world = World().cluster(2)
     sim = world.sims["A"]
-    sim.run_command_ok(commands.KillLinks(B, to_node=True, from_node=False))
-    assert sim.view_of("B").inbound is not None
+    sim.run_command_ok(commands.KillLinks(B, kills_outbound=True, kills_inbound=False))
+    assert sim.view_of("B").inbound_link is not None
     sim.run_command_ok(commands.PublishToNodes(b"news", b"lost", sharded=False))
     world.network.latency_ms = 50
-    world.run_until(lambda: sim.view_of("B").link is not None)
+    world.run_until(lambda: sim.view_of("B").outbound_link is not None)
     assert not sim.view_of("B").is_linked
     sim.run_command_ok(commands.PublishToNodes(b"news", b"waits", sharded=False))
     world.run(1_000)
@@ -153,10 +156,10 @@ def test_replicate_no_one_turns_replica_into_empty_primary_of_new_shard() -> Non
     world = World().cluster(3, 1)
     replica, primary = world.sims["D"], world.sims["A"]
     assert replica.myself.shard_id == primary.myself.shard_id
-    assert replica.command(commands.Replicate(None)) == commands.Done()
+    assert replica.run_command(commands.Replicate(None)) == commands.Done()
     assert replica.myself.is_primary
     assert replica.myself.slot_mask == 0
     assert replica.myself.shard_id != primary.myself.shard_id
     assert FlushData() in replica.changes
-    assert primary.command(commands.Replicate(None)) == commands.Done()
+    assert primary.run_command(commands.Replicate(None)) == commands.Done()
     assert primary.myself.slot_mask

@@ -7,7 +7,7 @@ import pytest
 
 from clustrio.gossip import core, inputs, messages
 from clustrio.gossip.messages import Ping, Pong
-from clustrio.gossip.outputs import Close, Connect, Outputs
+from clustrio.gossip.outputs import CloseLink, Connect, Outputs
 
 from ..support.gossip_world import World, header, id_of
 
@@ -24,7 +24,12 @@ def test_every_gossip_input_and_message_has_handler() -> None:
 
 @pytest.mark.parametrize(
     "kind",
-    [inputs.LinkClosed, inputs.LinkFailed, inputs.PartialMessageReceived, inputs.LinkEstablished],
+    [
+        inputs.LinkClosed,
+        inputs.ConnectFailed,
+        inputs.PartialMessageReceived,
+        inputs.LinkEstablished,
+    ],
 )
 @pytest.mark.parametrize("link_id", [-7, 7])
 def test_event_for_unknown_bus_link_is_ignored(kind: type, link_id: int) -> None:
@@ -38,7 +43,7 @@ def test_ping_from_unknown_node_is_answered_without_adding_node() -> None:
     (sim,) = world.add("A")
     sim.core.step(inputs.LinkAccepted(-1, "10.0.0.9", "10.0.0.1"), world.now)
     outputs = sim.core.step(inputs.MessageReceived(-1, Ping(header("Z"))), world.now)
-    (send,) = outputs.send
+    (send,) = outputs.packets_to_send
     assert send.link_id == -1
     assert isinstance(send.message, Pong)
     assert list(sim.core.state.nodes) == [id_of("A")]
@@ -58,14 +63,14 @@ def test_outbound_link_ids_are_positive_and_below_next_link_id() -> None:
 def test_closed_bus_link_sends_nothing_and_reconnects_on_next_tick() -> None:
     world = World().cluster(2)
     sim = world.sims["A"]
-    link = sim.view_of("B").link
+    link = sim.view_of("B").outbound_link
     assert link is not None
     sim.receive(inputs.LinkClosed(link.link_id))
     outputs = sim.core.step(inputs.MessageReceived(link.link_id, Pong(header("B"))), world.now)
-    assert outputs.send == ()
+    assert outputs.packets_to_send == ()
     assert len(outputs.events) == 1
     outputs = sim.core.tick(world.now)
-    (order,) = outputs.links
+    (order,) = outputs.link_actions
     assert order == Connect(sim.core.state.next_link_id - 1, id_of("B"), "10.0.0.2", 16_379)
 
 
@@ -73,11 +78,11 @@ def test_bus_link_that_never_connects_is_closed_and_retried() -> None:
     world = World().cluster(2)
     world.cut("B")
     world.run(3_000)
-    orders: list[Connect | Close] = []
+    orders: list[Connect | CloseLink] = []
     for _ in range(30):
         world.run(100)
-        orders += world.sims["A"].core.tick(world.now).links
-    closed = {order.link_id for order in orders if isinstance(order, Close)}
+        orders += world.sims["A"].core.tick(world.now).link_actions
+    closed = {order.link_id for order in orders if isinstance(order, CloseLink)}
     opened = {order.link_id for order in orders if isinstance(order, Connect)}
     assert closed
     assert opened
@@ -89,6 +94,6 @@ def test_cluster_state_is_not_saved_while_unchanged() -> None:
     for _ in range(50):
         world.run(97)
         outputs = world.sims["A"].core.tick(world.now)
-        saved.append(outputs.save)
+        saved.append(outputs.state_to_save)
         world.sims["A"].apply_outputs(outputs)
     assert saved == [None] * 50

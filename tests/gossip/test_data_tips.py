@@ -4,10 +4,22 @@ import pytest
 from attrs import evolve
 
 from clustrio.gossip.extensions import ExtensionType
-from clustrio.gossip.messages import DataTip, Message, MessageFlag, Ping, Pong, UnknownExtension
+from clustrio.gossip.messages import (
+    HistoryTipExtension,
+    Message,
+    MessageFlag,
+    Ping,
+    Pong,
+    UnknownExtension,
+)
 from clustrio.gossip.packets import broadcast_pong
 from clustrio.gossip.wire import BadPacket, BadPacketReason, decode_untrusted, encode
-from clustrio.slots.history import NO_TIP, OPEN_OFFSET, START_COUNT_MAX, Tip
+from clustrio.slots.history import (
+    NO_TIP,
+    PRIMARY_START_COUNT_MAX,
+    UNFINISHED_BRANCH_OFFSET,
+    BranchTip,
+)
 
 from ..support.gossip_world import SimNode, World, header
 
@@ -17,7 +29,7 @@ DATA_TIP_BODY = bytes.fromhex(
 )
 
 
-def round_trip_extension(extension: DataTip | UnknownExtension) -> object:
+def round_trip_extension(extension: HistoryTipExtension | UnknownExtension) -> object:
     ping = Ping(header("A", message_flags=MessageFlag.EXT_DATA), (), (extension,))
     decoded = decode_untrusted(encode(ping))
     assert isinstance(decoded, Ping)
@@ -28,38 +40,50 @@ def round_trip_extension(extension: DataTip | UnknownExtension) -> object:
 @pytest.mark.parametrize(
     "report",
     [
-        DataTip(NO_TIP, False),
-        DataTip(Tip(OPEN_OFFSET, START_COUNT_MAX, OPEN_OFFSET, "f" * 16), True),
+        HistoryTipExtension(NO_TIP, False),
+        HistoryTipExtension(
+            BranchTip(
+                UNFINISHED_BRANCH_OFFSET,
+                PRIMARY_START_COUNT_MAX,
+                UNFINISHED_BRANCH_OFFSET,
+                "f" * 16,
+            ),
+            True,
+        ),
     ],
 )
-def test_data_tip_extension_round_trips_through_wire_format(report: DataTip) -> None:
+def test_data_tip_extension_round_trips_through_wire_format(report: HistoryTipExtension) -> None:
     assert round_trip_extension(report) == report
 
 
 @pytest.mark.parametrize("more", [b"", b"12345678"])
 def test_data_tip_extension_has_fixed_layout_and_ignores_trailing_bytes(more: bytes) -> None:
     found = round_trip_extension(UnknownExtension(0x4348, DATA_TIP_BODY + more))
-    assert found == DataTip(Tip(1, 2, 3, "0123456789abcdef"), True)
+    assert found == HistoryTipExtension(BranchTip(1, 2, 3, "0123456789abcdef"), True)
 
 
 @pytest.mark.parametrize("size", range(0, len(DATA_TIP_BODY), 8))
 def test_truncated_data_tip_extension_is_rejected(size: int) -> None:
     with pytest.raises(BadPacket) as caught:
-        round_trip_extension(UnknownExtension(ExtensionType.DATA_TIP, DATA_TIP_BODY[:size]))
+        round_trip_extension(UnknownExtension(ExtensionType.HISTORY_TIP, DATA_TIP_BODY[:size]))
     assert caught.value.reason is BadPacketReason.EXTENSION_TOO_SHORT
 
 
 def has_data_tip(message: Message) -> bool:
     extensions = message.extensions if isinstance(message, Ping | Pong) else ()
-    return any(isinstance(each, DataTip) for each in extensions)
+    return any(isinstance(each, HistoryTipExtension) for each in extensions)
 
 
 def receivers_of_tips(sim: SimNode) -> set[str]:
     """Return the nodes that get a tip, which must be the same for broadcasts and other packets."""
     turn = sim.core._start_turn(sim.world.queue.now)
     broadcast_pong(turn)
-    links = {node.link.link_id: node for node in sim.core.state.members() if node.link}
-    sends = sim.core._finish_turn(turn).send
+    links = {
+        node.outbound_link.link_id: node
+        for node in sim.core.state.other_members()
+        if node.outbound_link
+    }
+    sends = sim.core._finish_turn(turn).packets_to_send
     receivers = {
         links[send.link_id].node_id[0].upper() for send in sends if has_data_tip(send.message)
     }
@@ -82,7 +106,7 @@ def test_data_tip_extension_is_not_sent_to_node_without_history_flag() -> None:
     def without_flag_from_b(message: Message) -> Message:
         if message.header is None or not message.header.sender.startswith("b"):
             return message
-        flags = message.header.message_flags & ~MessageFlag.HAS_HISTORY
+        flags = message.header.message_flags & ~MessageFlag.SUPPORTS_DATA_HISTORY
         return evolve(message, header=evolve(message.header, message_flags=flags))
 
     world = World(through=without_flag_from_b).cluster(1, 2)
@@ -96,9 +120,9 @@ def test_reported_data_tip_is_marked_stale_while_sender_is_loading() -> None:
     world.run(2_000)
     report = replica.view_of("A").data_report
     assert report is not None
-    assert (report.tip, report.is_current) == (primary.tip(), True)
+    assert (report.history_tip, report.is_current) == (primary.history_tip(), True)
     primary.is_loading = True
     world.run(2_000)
     later = replica.view_of("A").data_report
     assert later is not None
-    assert (later.tip, later.is_current) == (report.tip, False)
+    assert (later.history_tip, later.is_current) == (report.history_tip, False)

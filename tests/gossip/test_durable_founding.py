@@ -7,12 +7,12 @@ from clustrio.gossip.durable.state import HardState
 
 
 class EmptyImportsStub:
-    def has_all_migrated_keys(self, copy_id: str, /) -> bool:
+    def has_finished_full_sync(self, copy_id: str, /) -> bool:
         return False
 
 
 def test_new_durable_shard_primary_commits_nothing_before_its_first_record() -> None:
-    state = HardState(0, is_incomplete=True)
+    state = HardState(0, is_log_incomplete=True)
     member = Member(
         "a" * 40,
         "",
@@ -25,6 +25,6 @@ def test_new_durable_shard_primary_commits_nothing_before_its_first_record() -> 
         end=0,
     )
     member.on_log_appended(100, (), 0)
-    assert member.become_sole_member(0, 0).append is not None
+    assert member.become_sole_member(0, 0).record_to_append is not None
     member.on_log_written(100, 0)
-    assert member.committed == 0
+    assert member.commit_offset == 0

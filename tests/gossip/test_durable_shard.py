@@ -19,7 +19,7 @@ def test_shard_message_is_delivered_only_to_addressed_node() -> None:
         for name, sim in world.sims.items()
     }
     assert delivered == {"A": [], "B": [DeliverShardMessage(id_of("A"), b"hello")], "C": []}
-    refusal = world.sims["A"].command(commands.SendShardMessage(id_of("X"), b"hello"))
+    refusal = world.sims["A"].run_command(commands.SendShardMessage(id_of("X"), b"hello"))
     assert refusal == commands.Refused(f"No link from node {id_of('X')}")
 
 
@@ -27,7 +27,7 @@ def test_shard_message_on_inbound_link_is_ignored() -> None:
     world = World().cluster(3)
     sim = world.sims["B"]
     message = ShardMessage(world.sims["A"].header(), b"forged")
-    inbound = sim.view_of("A").inbound
+    inbound = sim.view_of("A").inbound_link
     assert inbound is not None
     sim.receive(MessageReceived(inbound.link_id, message))
     assert not [change for change in sim.changes if isinstance(change, DeliverShardMessage)]
@@ -59,7 +59,7 @@ def test_durable_shard_without_slots_keeps_members_and_follows_new_leader() -> N
     world.sims["B"].run_command_ok(commands.BecomeShardPrimary(ALL_SLOTS_MASK))
     world.run(2_000)
     assert [world.sims[name].myself.replica_of for name in "AC"] == [None, id_of("A")]
-    refusal = world.sims["A"].command(commands.FollowShardPrimary(id_of("C")))
+    refusal = world.sims["A"].run_command(commands.FollowShardPrimary(id_of("C")))
     assert isinstance(refusal, commands.Refused)
     world.sims["C"].run_command_ok(commands.BecomeShardPrimary(0))
     world.run(2_000)

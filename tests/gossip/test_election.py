@@ -60,7 +60,7 @@ def test_old_and_new_primary_of_shard_cast_only_one_vote_per_epoch(
     changed = old.myself if has_stepped_down else new.myself
     was_replica = changed.is_replica
     world.run_until(lambda: changed.is_replica != was_replica)
-    world.simulated.record.clear()
+    world.simulated.event_trace.clear()
     for sim, candidate, primary in ((old, "F", "C"), (new, "E", "B")):
         fields = {"current_epoch": 90, "config_epoch": 80, "replica_of": id_of(primary)}
         request = FailoverAuthRequest(
@@ -79,9 +79,9 @@ def test_replication_offset_resets_when_replica_moves_to_another_shard() -> None
     world.cut_pair("A", "D")
     world.sims["D"].run_command_ok(Replicate(id_of("A")))
     assert world.sims["D"].own_offset == 0
-    assert world.sims["C"].view_of("D").offset in (0, 1_000)
+    assert world.sims["C"].view_of("D").replication_offset in (0, 1_000)
     world.run(1_500)
-    assert world.sims["C"].view_of("D").offset == 0
+    assert world.sims["C"].view_of("D").replication_offset == 0
 
 
 def test_manual_failover_waits_until_replica_has_last_write() -> None:
@@ -90,12 +90,12 @@ def test_manual_failover_waits_until_replica_has_last_write() -> None:
     primary.own_offset = 500
     replica.run_command_ok(Failover())
     world.run(3)
-    assert primary.paused_until is not None
+    assert primary.writes_paused_until is not None
     # The replica hasn't caught up yet, so it must not start an election.
     assert replica.own_offset == 1
     assert not world.events(VotesAsked)
     world.run(300)
-    assert world.owner(0) == {"D"}
+    assert world.perceived_owners(0) == {"D"}
     assert replica.own_offset == 500
     assert [type(c) for c in primary.changes if isinstance(c, PauseWrites | UnpauseWrites)] == [
         PauseWrites,
@@ -108,7 +108,7 @@ def test_manual_failover_does_not_start_an_election_unless_the_primary_has_pause
     world.drop = lambda sender, receiver, message: isinstance(message, MfStart)
     world.sims["D"].run_command_ok(Failover())
     world.run(3_000)
-    assert world.sims["A"].paused_until is None
+    assert world.sims["A"].writes_paused_until is None
     assert not world.events(VotesAsked)
 
 
@@ -117,8 +117,8 @@ def test_primary_stays_paused_until_a_slow_manual_failover_is_complete() -> None
     world.network.latency_ms = 400
     primary = world.sims["A"]
     world.sims["D"].run_command_ok(Failover())
-    world.run_until(lambda: primary.paused_until is not None)
-    paused_until = primary.paused_until
+    world.run_until(lambda: primary.writes_paused_until is not None)
+    paused_until = primary.writes_paused_until
     world.run_until(lambda: primary.myself.is_replica)
     assert paused_until is not None
     assert world.now < paused_until
@@ -129,7 +129,7 @@ def test_manual_failover_succeeds_at_replication_offset_zero() -> None:
     world.sims["A"].own_offset = world.sims["D"].own_offset = 0
     world.sims["D"].run_command_ok(Failover())
     world.run(300)
-    assert world.owner(0) == {"D"}
+    assert world.perceived_owners(0) == {"D"}
 
 
 @pytest.mark.parametrize("primary_offset", [0, 1_000])
@@ -167,7 +167,7 @@ def test_elected_replica_is_promoted_only_after_loading_finishes(loading_ms: int
     assert replica.myself.is_replica
     assert not world.events(ElectionWon, "D")
     replica.is_loading = False
-    assert world.run_until(lambda: world.owner(0) == {"D"}) <= 300
+    assert world.run_until(lambda: world.perceived_owners(0) == {"D"}) <= 300
     assert world.events(VotesAsked, "D") == world.events(VotesAsked, "D")[:1]
 
 
@@ -180,7 +180,7 @@ def test_single_shard_fails_over_only_if_majority_of_its_nodes_survive(
         world.sims["C"].configure(replica_no_failover=True)
     world.kill("A")
     world.run(10_000)
-    assert world.owner(0) == {owner}
+    assert world.perceived_owners(0) == {owner}
 
 
 def test_partitioned_primary_of_two_shards_is_replaced_and_stops_serving() -> None:

@@ -51,12 +51,12 @@ def test_fail_flag_requires_majority_of_recent_failure_reports(
 ) -> None:
     world = World().cluster(5)
     sim = world.sims["A"]
-    sim.core.state.reports[sim.view_of("E")] = dict.fromkeys(
+    sim.core.state.failure_reports[sim.view_of("E")] = dict.fromkeys(
         map(id_of, reporters), world.now - later_ms
     )
     mark_pfail(sim, "E")
     turn = sim.core._start_turn(world.now)
-    failure.fail_if_quorum(turn, sim.view_of("E"))
+    failure.mark_failed_if_quorum(turn, sim.view_of("E"))
     assert sim.view_of("E").is_failed == fails
 
 
@@ -69,7 +69,7 @@ def test_fail_flag_requires_local_pfail_flag() -> None:
 
 def test_silent_bus_link_is_reconnected_before_peer_is_suspected() -> None:
     world = World().cluster(3)
-    first = world.sims["A"].view_of("B").link
+    first = world.sims["A"].view_of("B").outbound_link
     assert first is not None
     # Drop all traffic on this connection only.
     world.sims["A"].pipes.pop(first.link_id)
@@ -91,7 +91,7 @@ def test_peer_is_not_suspected_while_any_data_arrives_from_it() -> None:
     sim = world.sims["A"]
     for _ in range(3 * NODE_TIMEOUT_MS // 100):
         world.run(100)
-        link = sim.view_of("B").link
+        link = sim.view_of("B").outbound_link
         if link is not None:
             sim.receive(PartialMessageReceived(link.link_id))
     assert not world.events(events.NodeSuspected, "A")
@@ -112,7 +112,7 @@ def test_peer_that_never_answers_is_suspected_if_its_pings_report_cluster_down(
     )
     world.freeze("A")
     for _ in range(30):
-        link = sim.view_of("A").inbound
+        link = sim.view_of("A").inbound_link
         assert link is not None
         sim.receive(MessageReceived(link.link_id, Ping(head)))
         world.run(NODE_TIMEOUT_MS // 10)
@@ -153,12 +153,12 @@ def test_stale_fail_flag_of_promoted_replica_causes_no_second_election() -> None
         sim = world.sims[name]
         sim.receive_from("C", Fail(header("C"), id_of("D")))
         assert sim.view_of("D").is_failed
-    world.run_until(lambda: world.owner(0) == {"D"})
+    world.run_until(lambda: world.perceived_owners(0) == {"D"})
     assert (
         world.run_until(lambda: all(not s.view_of("D").is_failing for s in world.live_nodes()))
         <= 60
     )
-    world.simulated.record.clear()
+    world.simulated.event_trace.clear()
     world.run(4 * NODE_TIMEOUT_MS)
     assert not world.events(events.VotesAsked)
     assert winner.myself.is_primary

@@ -23,7 +23,7 @@ def restart_all_nodes(world: World) -> None:
     for name in world.sims:
         world.kill(name)
     for name, sim in world.sims.items():
-        sim.disk.durable = decode_nodes_conf(encode_nodes_conf(sim.disk.durable))
+        sim.disk.synced_content = decode_nodes_conf(encode_nodes_conf(sim.disk.synced_content))
         world.start(name)
 
 
@@ -42,7 +42,7 @@ def assert_failover_works(world: World) -> None:
     # Replicas that have just started need time to sync with the primary.
     world.run(TICK_MS)
     world.kill(primary.name)
-    world.run_until(lambda: is_serving(world) and world.owner(slot) != {primary.name})
+    world.run_until(lambda: is_serving(world) and world.perceived_owners(slot) != {primary.name})
 
 
 def send_forged_ping(target: SimNode, name: str, **fields: object) -> None:
@@ -132,7 +132,9 @@ def test_cluster_with_huge_saved_epoch_works_after_restart() -> None:
     for name in world.sims:
         world.kill(name)
     for number, sim in enumerate(world.sims.values()):
-        sim.disk.durable = evolve(sim.disk.durable, current_epoch=HUGE_EPOCH + number % 2)
+        sim.disk.synced_content = evolve(
+            sim.disk.synced_content, current_epoch=HUGE_EPOCH + number % 2
+        )
     for name in world.sims:
         world.start(name)
     world.run_until(lambda: is_serving(world))
@@ -147,8 +149,8 @@ def test_cluster_with_huge_saved_epoch_works_after_restart() -> None:
 def test_set_config_epoch_rejects_epoch_above_max_leap() -> None:
     world = World()
     sim = world.add_one("A")
-    refused = sim.command(SetConfigEpoch(epochs.MAX_EPOCH_INCREASE + 1))
-    assert refused.text == (  # type: ignore[union-attr]
+    refused = sim.run_command(SetConfigEpoch(epochs.MAX_EPOCH_INCREASE + 1))
+    assert refused.error_message == (  # type: ignore[union-attr]
         "Invalid config epoch specified: 4294967297, it must be at most 4294967296"
     )
     sim.run_command_ok(SetConfigEpoch(epochs.MAX_EPOCH_INCREASE))

@@ -172,12 +172,12 @@ def test_cluster_reset_hard_changes_node_id_and_zeroes_epochs() -> None:
 def test_cluster_reset_is_rejected_on_primary_with_keys() -> None:
     world = World().cluster(3)
     world.sims["A"].keys = {0: 1}
-    answer = world.sims["A"].command(commands.Reset())
+    answer = world.sims["A"].run_command(commands.Reset())
     assert answer == commands.Refused(
         "CLUSTER RESET can't be called with master nodes containing keys"
     )
     world.sims["A"].keys = {}
-    assert world.sims["A"].command(commands.Reset()) == commands.Done()
+    assert world.sims["A"].run_command(commands.Reset()) == commands.Done()
 
 
 def test_meet_with_new_address_of_known_node_updates_its_address() -> None:

@@ -3,7 +3,7 @@
 import attrs
 import pytest
 
-from clustrio.gossip.availability import WRITABLE_DELAY_MS
+from clustrio.gossip.availability import STARTUP_WRITABLE_DELAY_MS
 from clustrio.gossip.commands import AddSlots, DelSlots, Failover
 from clustrio.gossip.events import HealthChanged
 from clustrio.gossip.messages import Message
@@ -54,7 +54,7 @@ def test_restarted_primary_waits_two_seconds_before_serving() -> None:
     world.start("A")
     assert not world.sims["A"].core.state.is_ok
     elapsed_ms = world.run_until(lambda: world.sims["A"].core.state.is_ok)
-    assert WRITABLE_DELAY_MS <= elapsed_ms <= WRITABLE_DELAY_MS + 300
+    assert STARTUP_WRITABLE_DELAY_MS <= elapsed_ms <= STARTUP_WRITABLE_DELAY_MS + 300
 
 
 def test_restarted_primary_does_not_start_serving_during_a_manual_failover() -> None:
@@ -63,12 +63,12 @@ def test_restarted_primary_does_not_start_serving_during_a_manual_failover() -> 
     world.kill("A")
     world.start("A")
     primary = world.sims["A"]
-    world.run(WRITABLE_DELAY_MS // 2)
+    world.run(STARTUP_WRITABLE_DELAY_MS // 2)
     world.sims["D"].run_command_ok(Failover())
     world.run(1)
-    assert primary.paused_until is not None
+    assert primary.writes_paused_until is not None
     world.cut("A")
-    world.run(WRITABLE_DELAY_MS)
+    world.run(STARTUP_WRITABLE_DELAY_MS)
     assert not primary.core.state.is_ok
 
 
@@ -96,7 +96,7 @@ def test_full_cluster_restart_skips_writable_delay_unless_failover_occurred(
     restart_all(world)
     elapsed_ms = world.run_until(lambda: all(sim.core.state.is_ok for sim in world.sims.values()))
     assert (elapsed_ms > 1_900) == was_elected
-    assert elapsed_ms < WRITABLE_DELAY_MS + 300
+    assert elapsed_ms < STARTUP_WRITABLE_DELAY_MS + 300
 
 
 @pytest.mark.parametrize("timeout_ms", [2_000, 5_000, 15_000])
@@ -109,7 +109,7 @@ def test_primary_started_in_partition_does_not_serve_until_majority_answers(
     world.kill("A")
     world.start("A")
     sim = world.sims["A"]
-    world.simulated.record.clear()
+    world.simulated.event_trace.clear()
     world.run(2 * timeout_ms)
     assert not world.events(HealthChanged, "A")
     world.heal()
@@ -123,7 +123,7 @@ def test_primary_without_replicas_that_starts_in_a_partition_waits_for_a_majorit
     world.cut("A")
     world.kill("A")
     world.start("A")
-    world.simulated.record.clear()
+    world.simulated.event_trace.clear()
     world.run(10_000)
     assert not world.events(HealthChanged, "A")
     world.heal()
@@ -134,7 +134,9 @@ def test_restarted_single_node_cluster_serves_within_writable_delay() -> None:
     world = World().cluster(1)
     world.kill("A")
     world.start("A")
-    assert world.run_until(lambda: world.sims["A"].core.state.is_ok) <= WRITABLE_DELAY_MS + 300
+    assert (
+        world.run_until(lambda: world.sims["A"].core.state.is_ok) <= STARTUP_WRITABLE_DELAY_MS + 300
+    )
 
 
 @pytest.mark.parametrize("later_ms", [100, 5_000])
@@ -148,7 +150,7 @@ def test_new_node_assigned_all_slots_serves_within_writable_delay(later_ms: int)
     assert not sim.core.state.is_ok
     sim.run_command_ok(AddSlots(tuple(range(SLOT_COUNT))))
     elapsed_ms = world.run_until(lambda: sim.core.state.is_ok)
-    assert elapsed_ms <= max(WRITABLE_DELAY_MS - later_ms, 0) + 300
+    assert elapsed_ms <= max(STARTUP_WRITABLE_DELAY_MS - later_ms, 0) + 300
 
 
 @pytest.mark.parametrize(("full", "is_ok"), [(True, False), (False, True)])

@@ -6,8 +6,13 @@ from itertools import pairwise
 import pytest
 
 from clustrio.gossip.failure import on_pong
-from clustrio.gossip.heartbeat import CHECKS_PER_INTERVAL, TICK_MS, on_tick, ping_interval_ms
-from clustrio.gossip.liveness import parse_section
+from clustrio.gossip.heartbeat import (
+    MEMBER_CHECKS_PER_PING_INTERVAL,
+    TICK_MS,
+    on_tick,
+    ping_interval_ms,
+)
+from clustrio.gossip.liveness import parse_gossip_section
 from clustrio.gossip.messages import GossipEntry, Heartbeat, Meet, NodeFlag, Ping
 from clustrio.gossip.packets import gossip_section
 from clustrio.gossip.state import ClusterState, Link, Node
@@ -25,7 +30,7 @@ def make_turn_with_peers(count: int, **options: object) -> GossipTurn:
         node_id = f"{number:040x}"
         node = Node(node_id, NodeFlag.PRIMARY, world.now, ip="10.0.0.9", cport=16_379)
         node.slot_mask = 1
-        sim.core.state.enter(node, rng)
+        sim.core.state.add_node(node, rng)
     return sim.core._start_turn(world.now)
 
 
@@ -67,7 +72,7 @@ def test_every_peer_is_pinged_at_least_once_per_node_timeout() -> None:
 def connect_all(state: ClusterState, now: int) -> None:
     for number, node in enumerate(state.gossip_order):
         state.unlinked_nodes.pop(node)
-        node.link = Link(number + 1, now, is_inbound=False, is_up=True, node=node)
+        node.outbound_link = Link(number + 1, now, is_inbound=False, is_up=True, node=node)
 
 
 def test_large_cluster_spreads_pings_evenly_over_ticks() -> None:
@@ -76,7 +81,7 @@ def test_large_cluster_spreads_pings_evenly_over_ticks() -> None:
     state = turn.state
     connect_all(state, turn.now)
     pinged = []
-    tick_count = ping_interval_ms(turn) // TICK_MS // CHECKS_PER_INTERVAL
+    tick_count = ping_interval_ms(turn) // TICK_MS // MEMBER_CHECKS_PER_PING_INTERVAL
     for _ in range(tick_count):
         before = len(turn.sends)
         on_tick(turn)
@@ -92,10 +97,10 @@ def test_large_cluster_skips_ping_of_peer_that_gossip_reports_alive() -> None:
     connect_all(state, turn.now)
     answered_peers, others = state.gossip_order[:60], state.gossip_order[60:]
     for node in state.gossip_order:
-        state.liveness.trust(node.node_id)
-    now_s = state.wall_ms(turn.now) // 1000
+        state.liveness.mark_healthy(node.node_id)
+    now_s = state.to_unix_ms(turn.now) // 1000
     gossip = [GossipEntry(node.node_id, 0, now_s, "", 0, 0, node.flags) for node in answered_peers]
-    state.liveness.merge_reply_times(parse_section(gossip, state.liveness.bit_index), now_s)
+    state.liveness.merge_reply_times(parse_gossip_section(gossip, state.liveness.bit_index), now_s)
     for _ in range(ping_interval_ms(turn) // TICK_MS):
         on_tick(turn)
     assert set(state.awaiting_pong) == set(others)
@@ -146,7 +151,7 @@ def test_new_pfail_flag_is_gossiped_within_same_tick() -> None:
     suspect = turn.state.nodes[f"{7:040x}"]
     turn.state.start_awaiting_pong(suspect, turn.now)
     suspect.flags |= NodeFlag.PFAIL
-    turn.changed()
+    turn.schedule_save_and_health_check()
     assert suspect.node_id in {entry.node_id for entry in gossip_section(turn)}
 
 

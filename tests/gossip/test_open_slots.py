@@ -38,7 +38,7 @@ def take_over(world: World, sim: SimNode) -> None:
 
 def test_replica_reports_primarys_migrating_slots_without_migrating_itself() -> None:
     world, _, _, source_replica, _ = make_migrating_cluster()
-    _, outputs = source_replica.core.command(
+    _, outputs = source_replica.core.run_command(
         commands.RecordOpenSlots(((SLOT, id_of("B")), (7, id_of("C"))), ()), world.now
     )
     open_slot_changes = [
@@ -77,7 +77,7 @@ def test_promoted_replica_claims_slot_that_its_primary_was_about_to_claim() -> N
     world, _, _, _, target_replica = make_migrating_cluster()
     target_replica.run_command_ok(commands.RecordOpenSlots((), (), (SLOT,)))
     take_over(world, target_replica)
-    assert world.owner(SLOT) == {"E"}
+    assert world.perceived_owners(SLOT) == {"E"}
     assert not target_replica.core.state.importing_from
 
 
@@ -135,8 +135,11 @@ def test_simultaneous_slot_import_and_export_on_one_node_both_succeed(
     middle.run_command_ok(commands.SetSlotNode(SLOT, id_of("B")))
     source.run_command_ok(commands.SetSlotNode(incoming_slot, id_of("A")))
     world.run(10_000)
-    assert (world.owner(SLOT), nodes_claiming_slot(world, SLOT)) == ({"B"}, ["B"])
-    assert (world.owner(incoming_slot), nodes_claiming_slot(world, incoming_slot)) == ({"A"}, ["A"])
+    assert (world.perceived_owners(SLOT), nodes_claiming_slot(world, SLOT)) == ({"B"}, ["B"])
+    assert (world.perceived_owners(incoming_slot), nodes_claiming_slot(world, incoming_slot)) == (
+        {"A"},
+        ["A"],
+    )
     assert target.keys == {SLOT: 3}
 
 
@@ -146,7 +149,7 @@ def test_source_failover_does_not_reclaim_slot_just_claimed_by_target() -> None:
     target.run_command_ok(commands.SetSlotNode(SLOT, id_of("B")))
     world.kill("A")
     take_over(world, source_replica)
-    assert (world.owner(SLOT), nodes_claiming_slot(world, SLOT)) == ({"B"}, ["B"])
+    assert (world.perceived_owners(SLOT), nodes_claiming_slot(world, SLOT)) == ({"B"}, ["B"])
     assert target.keys == {SLOT: 3}
 
 
@@ -154,15 +157,15 @@ def test_source_reclaims_migrating_slot_once_target_shows_no_claim() -> None:
     world, source, target, _, _ = make_migrating_cluster()
     source.run_command_ok(commands.BumpEpoch())
     epoch = source.myself.config_epoch
-    assert source.core.state.withheld_slots == {SLOT}
+    assert source.core.state.unadvertised_slots == {SLOT}
     world.run(3_000)
-    assert not source.core.state.withheld_slots
-    assert world.owner(SLOT) == {"A"}
+    assert not source.core.state.unadvertised_slots
+    assert world.perceived_owners(SLOT) == {"A"}
     # The target now claims the slot with a greater epoch.
     target.run_command_ok(commands.SetSlotNode(SLOT, id_of("B")))
     assert target.myself.config_epoch > epoch
     world.run(3_000)
-    assert world.owner(SLOT) == {"B"}
+    assert world.perceived_owners(SLOT) == {"B"}
 
 
 def test_source_keeps_migrating_slot_but_withholds_claim_while_target_is_down() -> None:
@@ -170,13 +173,13 @@ def test_source_keeps_migrating_slot_but_withholds_claim_while_target_is_down() 
     world.kill("B")
     source.run_command_ok(commands.BumpEpoch())
     world.run(500)
-    assert source.core.state.withheld_slots == {SLOT}
+    assert source.core.state.unadvertised_slots == {SLOT}
     assert source.core.state.owner_of(SLOT) is source.myself
     third = world.sims["C"]
     assert third.core.state.unclaimed_slots == 1 << SLOT
-    assert world.owner(SLOT) == {"A"}
+    assert world.perceived_owners(SLOT) == {"A"}
     # Like CLUSTER NODES, nodes.conf lists the owner, so that redis-server can start from the file.
-    stored = third.core.stored()
+    stored = third.core.to_stored_cluster()
     (line,) = (node for node in stored.nodes if node.node_id == id_of("A"))
     assert line.slots == source.myself.slots
     restarted = GossipCore(

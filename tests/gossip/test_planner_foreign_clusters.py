@@ -40,7 +40,7 @@ class TwoClusters:
         ours = Declaration(1, name, name, None)
         identity = self.searches[name].on_probe(other, Address(other, 1), probe, ours, self.now)
         identity = identity._replace(has_all_slots=self._has_all_slots)
-        self.searches[other].on_identity(name, address, identity, self.now)
+        self.searches[other].on_probe_reply(name, address, identity, self.now)
 
     def run(self, duration_ms: int, **names: str) -> list[tuple[bool, bool]]:
         """Run while each node's DNS lookup returns the given hosts.
@@ -56,7 +56,7 @@ class TwoClusters:
                 )
                 search.discover_members(ours, {}, (), IDLE_PROBE_INTERVAL_MS, self.now)
         return [
-            (bool(each.other_cluster_warnings(ours, {})), each.split is not None)
+            (bool(each.other_cluster_warnings(ours, {})), each.split_cluster_error is not None)
             for ours, each in nodes
         ]
 

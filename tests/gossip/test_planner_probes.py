@@ -22,34 +22,34 @@ class Prober:
     def __init__(self, delay_ms: int | None, declaration: Declaration | None) -> None:
         self.delay_ms, self.declaration = delay_ms, declaration
         self.sent: list[Probe] = []
-        self.open: list[Probe] = []
+        self.pending_probes: list[Probe] = []
         self.met_node_ids: list[str] = []
         self.created_clusters: list[Declaration] = []
         host = make_fake_host(
             node_id="a",
             probe=self._probe,
-            pending_probes=lambda: {PEER_ADDRESS} if self.open else set(),
+            pending_probes=lambda: {PEER_ADDRESS} if self.pending_probes else set(),
             meet=lambda _, node_id: self.met_node_ids.append(node_id),
             create_cluster=self.created_clusters.append,
         )
         self.search = Discovery(host, ConsentPromise(), Settings("a", Shape(1, 1), 8_000, 300_000))
         self.search.on_addresses_resolved([OWN_ADDRESS, PEER_ADDRESS], "")
-        self.search.on_identity("a", OWN_ADDRESS, Identity(0, "a", declaration), 0)
+        self.search.on_probe_reply("a", OWN_ADDRESS, Identity(0, "a", declaration), 0)
 
     def _probe(self, address: Address, probe: Probe, timeout_ms: int) -> None:
-        assert not self.open
+        assert not self.pending_probes
         self.sent.append(probe)
         if self.delay_ms is not None:
-            self.open.append(probe)
+            self.pending_probes.append(probe)
 
     def run(self, duration_ms: int) -> None:
         for now in range(0, duration_ms, 100):
-            if self.open and now - self.open[0].sent_at >= (self.delay_ms or 0):
-                probe = self.open.pop()
+            if self.pending_probes and now - self.pending_probes[0].sent_at >= (self.delay_ms or 0):
+                probe = self.pending_probes.pop()
                 identity = Identity(
                     probe.sent_at, "b", self.declaration, probe.wants_to_create_cluster
                 )
-                self.search.on_identity("b", PEER_ADDRESS, identity, now)
+                self.search.on_probe_reply("b", PEER_ADDRESS, identity, now)
             if self.declaration is not None:
                 self.search.discover_members(self.declaration, {}, (), FAST_PROBE_INTERVAL_MS, now)
             elif not self.created_clusters:

@@ -27,13 +27,13 @@ FACTS: Final = NodeReport(
     Location("zône", "m"),
     True,
     membership=DurableMembership("s", ("a",)),
-    failed_step=FailedStep(StepKind.MOVE, "no"),
+    failed_step=FailedStep(StepKind.MOVE_SLOTS, "no"),
 )
 EXAMPLES: Final[list[messages.Message]] = [
     messages.Probe(5, wants_to_create_cluster=True),
     messages.Identity(5, "n", None),
     messages.Status("n", DECLARATION, "a", 11, True, FACTS),
-    messages.Proposal(5, Step(StepKind.MOVE, "a", ("b",), SLOTS, ("b",))),
+    messages.Proposal(5, Step(StepKind.MOVE_SLOTS, "a", ("b",), SLOTS, ("b",))),
     messages.Proposal(0, None),
     messages.Consent(5),
     messages.WhoIsSilent(7),

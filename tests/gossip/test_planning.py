@@ -9,7 +9,7 @@ from clustrio.gossip.messages import PlanMessage
 from clustrio.gossip.nodes_conf import encode_nodes_conf
 from clustrio.gossip.planner.consent import ConsentPromise
 from clustrio.gossip.wire import decode_untrusted, encode
-from clustrio.slots.history import NO_TIP, Tip
+from clustrio.slots.history import NO_TIP, BranchTip
 
 from ..support.gossip_world import World, id_of
 
@@ -17,18 +17,18 @@ SILENT_NODE_ID = "a" * 40
 
 
 class EmptyDataStub:
-    def offset(self) -> int:
+    def replication_offset(self) -> int:
         return 0
 
-    primary_silence_ms = stream_silence_ms = total_key_count = offset
+    primary_silence_ms = current_primary_silence_ms = total_key_count = replication_offset
 
-    def tip(self) -> Tip:
+    def history_tip(self) -> BranchTip:
         return NO_TIP
 
     def replica_silence_ms(self, node_id: str) -> None:
         return None
 
-    def keys_in_slot(self, slot: int) -> int:
+    def count_keys_in_slot(self, slot: int) -> int:
         return 0
 
     def is_migrating_keys(self) -> bool:
@@ -47,8 +47,10 @@ def start_gossip_core(seed: int, *, has_planner: bool = True) -> GossipCore:
 
 def send_probe_to(other: GossipCore) -> outputs.Outputs:
     prober = start_gossip_core(1)
-    (order,) = prober.command(commands.ProbeAddress("10.0.0.2", 17_000, b"who?", 1), 0)[1].links
-    (packet,) = prober.step(inputs.LinkEstablished(order.link_id, "10.0.0.1"), 0).send
+    (order,) = prober.run_command(commands.ProbeAddress("10.0.0.2", 17_000, b"who?", 1), 0)[
+        1
+    ].link_actions
+    (packet,) = prober.step(inputs.LinkEstablished(order.link_id, "10.0.0.1"), 0).packets_to_send
     message = decode_untrusted(encode(packet.message))
     assert isinstance(message, PlanMessage)
     other.step(inputs.LinkAccepted(-1, "10.0.0.1", "10.0.0.2"), 0)
@@ -60,7 +62,7 @@ def send_probe_to(other: GossipCore) -> outputs.Outputs:
 def test_probe_is_delivered_to_planner_without_adding_sender_to_cluster() -> None:
     (change,) = send_probe_to(start_gossip_core(2)).changes
     assert isinstance(change, outputs.DeliverPlanMessage)
-    assert (change.is_inbound, change.ip, change.text) == (True, "10.0.0.1", b"who?")
+    assert (change.is_inbound, change.ip, change.payload) == (True, "10.0.0.1", b"who?")
     assert change.sender == start_gossip_core(1).state.myself.node_id
 
 
@@ -69,26 +71,26 @@ def test_probe_does_not_replace_link_to_member_without_planner() -> None:
     one, other = world.add_one("ab", has_planner=True), world.add_one("c")
     one.run_command_ok(commands.MeetNode(other.ip, other.config.port, other.config.cport))
     world.run(3_000)
-    link = one.view_of("c").link
+    link = one.view_of("c").outbound_link
     one.run_command_ok(commands.ProbeAddress(other.ip, other.config.cport, b"who?", 1))
     world.run(500)
     assert link is not None
-    assert one.view_of("c").link is link
+    assert one.view_of("c").outbound_link is link
 
 
 def test_node_without_planner_ignores_probes() -> None:
     result = send_probe_to(start_gossip_core(2, has_planner=False))
-    assert (result.changes, result.send, result.links) == ((), (), ())
+    assert (result.changes, result.packets_to_send, result.link_actions) == ((), (), ())
 
 
 def test_new_node_records_name_and_slots_of_reported_unreachable_node() -> None:
     core = start_gossip_core(1)
-    core.command(
+    core.run_command(
         commands.RecordUnresponsiveNode(SILENT_NODE_ID, "cache-3", SILENT_NODE_ID, 4, 0b111), 0
     )
     node = core.state.nodes[SILENT_NODE_ID]
     assert (node.human_nodename, node.slot_mask, core.state.current_epoch) == ("cache-3", 0b111, 4)
-    assert b"cache-3" in encode_nodes_conf(core.stored())
+    assert b"cache-3" in encode_nodes_conf(core.to_stored_cluster())
 
 
 def test_silent_node_report_with_invalid_id_name_or_epoch_is_rejected() -> None:
@@ -98,7 +100,7 @@ def test_silent_node_report_with_invalid_id_name_or_epoch_is_rejected() -> None:
         (SILENT_NODE_ID, "a b", 1),
         (SILENT_NODE_ID, "n", 1 << 62),
     ):
-        answer, _ = core.command(
+        answer, _ = core.run_command(
             commands.RecordUnresponsiveNode(node_id, name, SILENT_NODE_ID, epoch, 1), 0
         )
         assert isinstance(answer, commands.Refused)
@@ -107,14 +109,17 @@ def test_silent_node_report_with_invalid_id_name_or_epoch_is_rejected() -> None:
 
 def test_planner_consent_is_exclusive_until_released_or_expired() -> None:
     promise = ConsentPromise()
-    assert [promise.give(actor, now, 100) for actor, now in (("a", 0), ("b", 99))] == [True, False]
+    assert [promise.try_grant(actor, now, 100) for actor, now in (("a", 0), ("b", 99))] == [
+        True,
+        False,
+    ]
     promise.release("b")
-    assert [promise.give(actor, now, 100) for actor, now in (("b", 99), ("b", 100))] == [
+    assert [promise.try_grant(actor, now, 100) for actor, now in (("b", 99), ("b", 100))] == [
         False,
         True,
     ]
     promise.release("b")
-    assert promise.give("a", 101, 100)
+    assert promise.try_grant("a", 101, 100)
 
 
 def test_light_bus_header_is_sent_only_to_nodes_with_planner() -> None:
@@ -124,7 +129,7 @@ def test_light_bus_header_is_sent_only_to_nodes_with_planner() -> None:
     for node in (a, b):
         node.configure(has_planner=True)
     world.run(2_000)
-    links = [a.view_of(other.name).inbound for other in (b, c)]
+    links = [a.view_of(other.name).inbound_link for other in (b, c)]
     a.run_command_ok(
         commands.SendPlanMessage(tuple(link.link_id for link in links if link), b"news")
     )
@@ -132,13 +137,13 @@ def test_light_bus_header_is_sent_only_to_nodes_with_planner() -> None:
     sent = {name: message for _, name, message in a.sent if isinstance(message, PlanMessage)}
     assert [len(encode(sent[other.name])) for other in (b, c)] == [33, 2_273]
     (change,) = (each for each in b.changes if isinstance(each, outputs.DeliverPlanMessage))
-    assert (change.sender, change.is_inbound, change.text) == (id_of(a.name), False, b"news")
+    assert (change.sender, change.is_inbound, change.payload) == (id_of(a.name), False, b"news")
 
 
 def test_light_header_message_is_ignored_on_link_with_unidentified_peer() -> None:
     core, message = start_gossip_core(1), PlanMessage(None, b"news")
     core.step(inputs.LinkAccepted(-1, "10.0.0.2", "10.0.0.1"), 0)
-    (order,) = core.command(commands.MeetNode("10.0.0.2", 7_000, 17_000), 0)[1].links
+    (order,) = core.run_command(commands.MeetNode("10.0.0.2", 7_000, 17_000), 0)[1].link_actions
     core.step(inputs.LinkEstablished(order.link_id, "10.0.0.1"), 0)
     for link_id in (-1, order.link_id):
         assert core.step(inputs.MessageReceived(link_id, message), 0).changes == ()

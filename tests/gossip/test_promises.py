@@ -5,9 +5,9 @@ from collections.abc import Callable
 import attrs
 import pytest
 
-from clustrio.gossip import events, messages, promises
+from clustrio.gossip import events, messages, no_failover_promises
 from clustrio.gossip.commands import Failover
-from clustrio.gossip.promises import rejoin_delay_ms
+from clustrio.gossip.no_failover_promises import rejoin_delay_ms
 from clustrio.gossip.reasons import VoteRefusal
 
 from ..support.gossip_world import SimNode, World, id_of
@@ -105,12 +105,12 @@ def test_each_partition_uses_new_promise_request_id() -> None:
     request_ids = []
     for _ in range(3):
         world.heal()
-        world.run_until(lambda: sim.core.state.promise_request.number != 0)
-        request_ids.append(sim.core.state.promise_request.number)
+        world.run_until(lambda: sim.core.state.promise_request.pending_id != 0)
+        request_ids.append(sim.core.state.promise_request.pending_id)
         # Voters that have promised before have to do so again.
         assert all(sim.view_of(name).granted_promise_id != request_ids[-1] for name in "BC")
         world.run_until(lambda: sim.core.state.is_ok)
-        assert sim.core.state.promise_request.number == 0
+        assert sim.core.state.promise_request.pending_id == 0
         world.cut("A")
         world.run(4 * NODE_TIMEOUT_MS)
     assert request_ids == [request_ids[0], request_ids[0] + 1, request_ids[0] + 2]
@@ -118,12 +118,12 @@ def test_each_partition_uses_new_promise_request_id() -> None:
 
 def test_promise_request_id_wraps_after_255_and_clears_old_promises() -> None:
     world, sim = isolate_primary()
-    sim.core.state.promise_request.last_number = 255
+    sim.core.state.promise_request.last_id = 255
     # B gave this promise more than 200 partitions ago.
     sim.view_of("B").granted_promise_id = 1
     world.heal()
-    world.run_until(lambda: sim.core.state.promise_request.number != 0)
-    assert sim.core.state.promise_request.number == 1
+    world.run_until(lambda: sim.core.state.promise_request.pending_id != 0)
+    assert sim.core.state.promise_request.pending_id == 1
     assert not sim.view_of("B").granted_promise_id
 
 
@@ -146,9 +146,11 @@ def test_voter_gives_primary_no_promise_after_voting_for_its_replica() -> None:
 def test_voter_gives_no_promise_if_it_may_have_voted_before_restart() -> None:
     world, sim = isolate_primary()
     for name in "BC":
-        stored = world.sims[name].disk.durable
+        stored = world.sims[name].disk.synced_content
         world.kill(name)
-        world.sims[name].disk.durable = attrs.evolve(stored, current_epoch=60, last_vote_epoch=60)
+        world.sims[name].disk.synced_content = attrs.evolve(
+            stored, current_epoch=60, last_vote_epoch=60
+        )
         world.start(name)
     # An epoch newer than the partition would cause the delay by itself, so rule that out.
     sim.core.state.current_epoch = 60
@@ -196,7 +198,7 @@ def test_voters_that_promised_refuse_votes_while_primary_is_alive() -> None:
     assert len(world.events(events.VotesAsked, "D")) > 1
     assert not any(world.sims[name].core.state.deferred_vote_requests for name in "BC")
     assert world.sims["A"].core.state.is_ok
-    assert world.owner(0) == {"A"}
+    assert world.perceived_owners(0) == {"A"}
 
 
 def test_voter_promises_do_not_delay_failover_after_new_failure() -> None:
@@ -251,7 +253,7 @@ def test_restarted_voter_defers_votes_until_earlier_promises_have_expired(is_new
 def test_large_cluster_sends_promise_request_with_regular_pings(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(promises, "MAX_VOTERS_TO_PING", 2)
+    monkeypatch.setattr(no_failover_promises, "MAX_VOTERS_TO_PING", 2)
     world, sim = isolate_primary()
     world.heal()
     assert measure_rejoin_delay_ms(world, sim) <= NODE_TIMEOUT_MS // 4 + 200
@@ -263,7 +265,7 @@ def test_replica_starts_no_election_after_giving_promise_to_its_primary() -> Non
     world.start("A")
     world.run_until(lambda: world.sims["A"].core.state.is_ok)
     replica = world.sims["B"]
-    assert replica.view_of("A").promised_at is not None
+    assert replica.view_of("A").no_failover_promised_at is not None
     # A delayed FAIL message from before A's restart arrives now.
     replica.receive_from("C", messages.Fail(world.sims["C"].header(), id_of("A")))
     world.run(1_500)

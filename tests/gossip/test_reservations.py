@@ -31,9 +31,9 @@ def make_five_shard_cluster() -> World:
 def reserve_epoch(world: World, name: str, epoch: int = 50) -> commands.CommandResult:
     """Request an epoch, and return the result once the replies have had time to arrive."""
     request = commands.ReserveEpoch(epoch, id_of(name))
-    world.sims[name].command(request)
+    world.sims[name].run_command(request)
     world.run(5)
-    return world.sims[name].command(request)
+    return world.sims[name].run_command(request)
 
 
 def test_epoch_reservation_takes_one_round_trip_and_voters_save_later_epoch() -> None:

@@ -4,12 +4,17 @@ import random
 
 import pytest
 
-from clustrio.gossip.signing import MAX_RECORD_CONTENT_BYTES, PROOF_BYTES, SignatureError, Signer
+from clustrio.gossip.signing import (
+    INITIAL_PROOF_BYTES,
+    MAX_RECORD_CONTENT_BYTES,
+    SignatureError,
+    Signer,
+)
 
 
 def make_signer(own: bytes, peer: bytes, is_outbound: bool, *secrets: str) -> Signer:
     result = Signer(own * 16, peer * 16, is_outbound)
-    result.use(secrets or ["secret"])
+    result.set_secrets(secrets or ["secret"])
     return result
 
 
@@ -21,13 +26,13 @@ def test_signed_bus_stream_verifies_with_any_chunk_sizes(seed: int) -> None:
     rng = random.Random(seed)
     for sender, receiver in (make_signer_pair(), make_signer_pair()[::-1]):
         proof = sender.sign(b"")
-        assert len(proof) == PROOF_BYTES
+        assert len(proof) == INITIAL_PROOF_BYTES
         receiver.verify_proof(proof)
         frames = [rng.randbytes(size) for size in (1, 2256, MAX_RECORD_CONTENT_BYTES, 200_000, 7)]
         data, received = b"".join(map(sender.sign, frames)), b""
         while data:
             size = rng.choice((1, 3, 19, 70_000))
-            received += receiver.check(data[:size])
+            received += receiver.verify_and_unwrap(data[:size])
             data = data[size:]
         assert received == b"".join(frames)
 
@@ -48,7 +53,7 @@ def test_signer_rejects_records_from_other_secret_link_or_direction(
     with pytest.raises(SignatureError):
         make_signer_pair()[1].verify_proof(make_signer(*forger).sign(b""))
     with pytest.raises(SignatureError):
-        make_signer_pair()[1].check(make_signer(*forger).sign(b"frame"))
+        make_signer_pair()[1].verify_and_unwrap(make_signer(*forger).sign(b"frame"))
 
 
 def test_signer_rejects_own_proof_reflected_by_attacker() -> None:
@@ -62,7 +67,7 @@ def test_signer_rejects_repeated_dropped_or_reordered_records(order: tuple[int, 
     sender, receiver = make_signer_pair()
     records = [sender.sign(b"frame") for _ in range(3)]
     with pytest.raises(SignatureError):
-        receiver.check(b"".join(records[index] for index in order))
+        receiver.verify_and_unwrap(b"".join(records[index] for index in order))
 
 
 def test_signer_detects_any_flipped_bit() -> None:
@@ -70,16 +75,16 @@ def test_signer_detects_any_flipped_bit() -> None:
     for bit in range(8 * len(record)):
         changed = (int.from_bytes(record) ^ 1 << bit).to_bytes(len(record))
         with pytest.raises(SignatureError):
-            make_signer_pair()[1].check(changed + bytes(MAX_RECORD_CONTENT_BYTES))
+            make_signer_pair()[1].verify_and_unwrap(changed + bytes(MAX_RECORD_CONTENT_BYTES))
 
 
 def test_bus_secret_can_be_rotated_on_open_link() -> None:
     ends = make_signer_pair()
     for secrets in (["secret", "new"], ["new", "secret"], ["new"]):
         for end in ends:
-            end.use(secrets)
+            end.set_secrets(secrets)
             for sender, receiver in (ends, ends[::-1]):
-                assert receiver.check(sender.sign(b"frame")) == b"frame"
-    ends[0].use(["secret"])
+                assert receiver.verify_and_unwrap(sender.sign(b"frame")) == b"frame"
+    ends[0].set_secrets(["secret"])
     with pytest.raises(SignatureError):
-        ends[1].check(ends[0].sign(b"frame"))
+        ends[1].verify_and_unwrap(ends[0].sign(b"frame"))

@@ -26,7 +26,7 @@ def make_handover_cluster(primaries: int = 3, replicas: int = 0) -> tuple[World,
 
 
 def prepare_handover_epoch(world: World, source: SimNode, target: SimNode) -> int:
-    answer = target.command(commands.ProposeEpoch())
+    answer = target.run_command(commands.ProposeEpoch())
     assert isinstance(answer, commands.Done)
     assert isinstance(answer.value, int)
     reserve_epoch(world, answer.value, source, target)
@@ -37,7 +37,7 @@ def prepare_handover_epoch(world: World, source: SimNode, target: SimNode) -> in
 def reserve_epoch(world: World, epoch: int, *nodes: SimNode) -> None:
     request = commands.ReserveEpoch(epoch, id_of("A"))
     for node in nodes:
-        node.command(request)
+        node.run_command(request)
     world.run(5)
     for node in nodes:
         node.run_command_ok(request)
@@ -48,7 +48,7 @@ def take_slots(target: SimNode, epoch: int) -> None:
 
 
 def slot_owners(world: World) -> set[str]:
-    return world.owner(5) | world.owner(99)
+    return world.perceived_owners(5) | world.perceived_owners(99)
 
 
 def test_slot_handover_changes_owner_on_all_nodes() -> None:
@@ -67,12 +67,12 @@ def test_slot_handover_changes_owner_on_all_nodes() -> None:
 def test_slot_handover_is_synced_to_disk_before_being_announced() -> None:
     world, source, target = make_handover_cluster()
     request = commands.TakeSlots(SLOTS, id_of("A"), prepare_handover_epoch(world, source, target))
-    _, outputs = target.core.command(request, world.now)
-    assert outputs.must_sync
-    assert outputs.save is not None
-    (myself,) = [node for node in outputs.save.nodes if node.node_id == id_of("B")]
-    assert myself.config_epoch == request.epoch < outputs.save.current_epoch
-    assert outputs.send
+    _, outputs = target.core.run_command(request, world.now)
+    assert outputs.must_fsync
+    assert outputs.state_to_save is not None
+    (myself,) = [node for node in outputs.state_to_save.nodes if node.node_id == id_of("B")]
+    assert myself.config_epoch == request.epoch < outputs.state_to_save.current_epoch
+    assert outputs.packets_to_send
 
 
 def test_source_detects_slot_handover_from_gossip_alone() -> None:
@@ -100,9 +100,11 @@ def test_invalid_take_slots_request_is_rejected_and_changes_nothing(wrong: str) 
         target = next(sim for sim in world.sims.values() if sim.myself.is_replica)
     else:
         target.run_command_ok(commands.FreezeEpoch(world.now + 1000))
-    before = target.core.stored()
-    assert isinstance(target.command(commands.TakeSlots(slots, source_id, epoch)), commands.Refused)
-    assert target.core.stored() == before
+    before = target.core.to_stored_cluster()
+    assert isinstance(
+        target.run_command(commands.TakeSlots(slots, source_id, epoch)), commands.Refused
+    )
+    assert target.core.to_stored_cluster() == before
 
 
 def test_source_config_epoch_stays_fixed_during_slot_handover() -> None:
@@ -110,7 +112,7 @@ def test_source_config_epoch_stays_fixed_during_slot_handover() -> None:
     world, source, target = make_handover_cluster()
     epoch = prepare_handover_epoch(world, source, target)
     before = source.myself.config_epoch
-    source.command(commands.BumpEpoch())
+    source.run_command(commands.BumpEpoch())
     assert source.myself.config_epoch == before
     # An epoch collision doesn't change the epoch either.
     other = world.sims["C"]
@@ -118,7 +120,9 @@ def test_source_config_epoch_stays_fixed_during_slot_handover() -> None:
     world.run(2 * NODE_TIMEOUT_MS)
     assert source.myself.config_epoch == before
     source.run_command_ok(commands.SetSlotImporting(16_000, id_of("C")))
-    assert isinstance(source.command(commands.SetSlotNode(16_000, id_of("A"))), commands.Refused)
+    assert isinstance(
+        source.run_command(commands.SetSlotNode(16_000, id_of("A"))), commands.Refused
+    )
     take_slots(target, epoch)
     source.run_command_ok(commands.GiveSlots(SLOTS, id_of("B")))
     world.run(10)
@@ -157,7 +161,7 @@ def test_source_permanently_reclaims_slots_if_target_dies_before_announcing() ->
     take_slots(target, epoch)
     world.kill("B")
     request = commands.ReclaimSlots(SLOTS, epoch + 2)
-    assert source.command(request) == epoch_reservations.NO_MAJORITY_ERROR
+    assert source.run_command(request) == epoch_reservations.NO_MAJORITY_ERROR
     world.run(5)
     source.run_command_ok(request)
     world.heal()
@@ -177,7 +181,7 @@ def test_slot_handover_is_rejected_if_proposed_epoch_has_become_stale(name: str)
     world.sims[name].run_command_ok(commands.BumpEpoch())
     world.run(2 * NODE_TIMEOUT_MS)
     assert isinstance(
-        target.command(commands.TakeSlots(SLOTS, id_of("A"), epoch)), commands.Refused
+        target.run_command(commands.TakeSlots(SLOTS, id_of("A"), epoch)), commands.Refused
     )
     assert slot_owners(world) == {"A"}
     take_slots(target, prepare_handover_epoch(world, source, target))
@@ -223,8 +227,8 @@ def test_source_becomes_replica_of_target_after_handing_over_all_slots() -> None
 def test_handover_source_cannot_propose_epoch_and_non_owner_cannot_reclaim() -> None:
     world, source, target = make_handover_cluster()
     epoch = prepare_handover_epoch(world, source, target)
-    assert isinstance(source.command(commands.ProposeEpoch()), commands.Refused)
-    refusal = target.command(commands.ReclaimSlots(SLOTS, epoch))
+    assert isinstance(source.run_command(commands.ProposeEpoch()), commands.Refused)
+    refusal = target.run_command(commands.ReclaimSlots(SLOTS, epoch))
     assert refusal == commands.Refused("This node does not own all of the slots")
 
 
@@ -242,8 +246,8 @@ def test_source_syncs_the_new_owner_to_disk_before_it_deletes_the_keys() -> None
     world, source, target = make_handover_cluster()
     epoch = prepare_handover_epoch(world, source, target)
     take_slots(target, epoch)
-    _, outputs = source.core.command(commands.GiveSlots(SLOTS, id_of("B"), epoch), world.now)
-    assert outputs.must_sync
+    _, outputs = source.core.run_command(commands.GiveSlots(SLOTS, id_of("B"), epoch), world.now)
+    assert outputs.must_fsync
 
 
 def test_delayed_heartbeats_do_not_undo_slot_handover_on_replica() -> None:
@@ -262,8 +266,8 @@ def test_replica_records_slot_handover_to_node_not_yet_known_as_primary(owner: s
     world, source, _ = make_handover_cluster(replicas=1)
     replica = world.sims["D"]
     request = commands.RecordGivenSlots(SLOTS_MASK, id_of(owner), 100)
-    _, outputs = replica.core.command(request, world.now)
-    assert outputs.must_sync
+    _, outputs = replica.core.run_command(request, world.now)
+    assert outputs.must_fsync
     replica.receive_from("A", Pong(source.header(), ()))
     assert replica.view_of(owner).slot_mask == SLOTS_MASK
 

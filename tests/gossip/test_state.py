@@ -22,7 +22,7 @@ def make_cluster_state(names: str) -> ClusterState:
     nodes[0].flags |= NodeFlag.MYSELF
     state = ClusterState(nodes[0])
     for node in nodes[1:]:
-        state.enter(node, random.Random(1))
+        state.add_node(node, random.Random(1))
     return state
 
 
@@ -57,7 +57,7 @@ def test_quorum_is_majority_of_slot_owners(owners: int, quorum: int) -> None:
     state = make_cluster_state("abcdef")
     for number, node in enumerate(list(state.nodes.values())[:owners]):
         state.assign_slots(1 << number, node)
-    assert (len(state.owners), state.quorum) == (owners, quorum)
+    assert (len(state.slot_owners), state.quorum) == (owners, quorum)
 
 
 def set_config_epoch_above_current(state: ClusterState) -> None:

@@ -30,12 +30,12 @@ def test_cluster_state_round_trips_through_nodes_conf() -> None:
     world.sims["A"].run_command_ok(SetSlotMigrating(5, id_of("B")))
     world.sims["A"].run_command_ok(SetSlotImporting(9_000, id_of("B")))
     for sim in world.sims.values():
-        stored = sim.core.stored()
+        stored = sim.core.to_stored_cluster()
         read = decode_nodes_conf(encode_nodes_conf(stored))
         state = load_state(read, sim.config, random.Random(1), 0, 0)
         check_all(state)
         restarted = GossipCore(sim.config, random.Random(1), sim, 0, stored=read)
-        assert without_times(restarted.stored()) == without_times(stored)
+        assert without_times(restarted.to_stored_cluster()) == without_times(stored)
 
 
 def test_new_node_starts_as_empty_primary() -> None:
@@ -45,7 +45,7 @@ def test_new_node_starts_as_empty_primary() -> None:
     assert core.state.myself.is_primary
     assert len(core.node_id) == 40
     assert core.node_id != core.state.myself.shard_id
-    assert core.stored().current_epoch == 0
+    assert core.to_stored_cluster().current_epoch == 0
     assert GossipCore(sim.config, random.Random(4), sim, 0).node_id == core.node_id
 
 
@@ -67,9 +67,9 @@ def test_restarted_replica_starts_replicating_once_primary_address_is_known() ->
     world.kill("C")
     hidden = [
         evolve(n, ip="", flags=n.flags | NodeFlag.NOADDR) if n.node_id == id_of("A") else n
-        for n in sim.disk.durable.nodes
+        for n in sim.disk.synced_content.nodes
     ]
-    sim.disk.durable = evolve(sim.disk.durable, nodes=tuple(hidden))
+    sim.disk.synced_content = evolve(sim.disk.synced_content, nodes=tuple(hidden))
     sim.changes.clear()
     world.start("C")
     assert not [c for c in sim.changes if isinstance(c, BecomeReplica)]
@@ -79,7 +79,7 @@ def test_restarted_replica_starts_replicating_once_primary_address_is_known() ->
 
 def test_loading_nodes_without_shard_id_gives_replica_its_primarys_shard_id() -> None:
     world = World().cluster(2, 1)
-    old = world.sims["A"].core.stored()
+    old = world.sims["A"].core.to_stored_cluster()
     old = evolve(old, nodes=tuple(evolve(node, shard_id=None) for node in old.nodes))
     state = load_state(old, world.sims["A"].config, random.Random(1), 0, 0)
     shards = {node_id[0]: node.shard_id for node_id, node in state.nodes.items()}
@@ -90,7 +90,7 @@ def test_loading_nodes_without_shard_id_gives_replica_its_primarys_shard_id() ->
 
 def test_inconsistent_nodes_conf_is_repaired_on_load() -> None:
     world = World().cluster(2, 1)
-    old = world.sims["A"].core.stored()
+    old = world.sims["A"].core.to_stored_cluster()
     flags = NodeFlag.MYSELF | NodeFlag.PRIMARY | NodeFlag.PFAIL | NodeFlag.FAIL
     nodes = tuple(evolve(n, flags=flags) if n.node_id == id_of("A") else n for n in old.nodes)
     broken = evolve(old, nodes=nodes, last_vote_epoch=99, migrating_to=((9_000, id_of("B")),))
@@ -115,11 +115,11 @@ def restart_with_saved_fail_flag(world: World, name: str, failed: str) -> SimNod
     sim = world.sims[name]
     nodes = tuple(
         evolve(node, flags=node.flags | NodeFlag.FAIL) if node.node_id == id_of(failed) else node
-        for node in sim.disk.durable.nodes
+        for node in sim.disk.synced_content.nodes
     )
-    sim.disk.durable = evolve(sim.disk.durable, nodes=nodes)
+    sim.disk.synced_content = evolve(sim.disk.synced_content, nodes=nodes)
     sim.sent.clear()
-    world.simulated.record.clear()
+    world.simulated.event_trace.clear()
     world.start(name)
     return sim
 

@@ -39,7 +39,7 @@ def test_cluster_replies_use_preferred_endpoint_and_list_other_addresses(
     world = World().cluster(2)
     world.sims["B"].configure(hostname="b.example")
     world.run(2_000)
-    core, viewer = world.sims["A"].core, views.ClientViewOptions(endpoint=endpoint)
+    core, viewer = world.sims["A"].core, views.ClientViewOptions(endpoint_type=endpoint)
     assert ([(8_192, 16_383)], [[host, 6379, B, more]]) in views.slots_view(core, viewer)
     assert views.redirect_address(core, B, viewer) == f"{host or ''}:6379"
     assert f"{B} 10.0.0.2:6379@16379,b.example master" in views.format_cluster_nodes(core, viewer)
@@ -57,18 +57,18 @@ def test_cluster_shards_reports_replica_health_as_loading_online_or_fail() -> No
         return next(str(n["health"]) for each in shards for n in each["nodes"] if n["id"] == D)
 
     for offset, expected in ((0, "loading"), (5, "online")):
-        world.sims["A"].view_of("D").offset = offset
+        world.sims["A"].view_of("D").replication_offset = offset
         assert health() == expected
     world.kill("D")
     world.run(6_000)
     assert health() == "fail"
-    (line,) = views.replica_lines(core, B)
+    (line,) = views.format_cluster_replicas(core, B)
     assert line.startswith(f"{D} 10.0.0.4:6379@16379 slave,fail {B} ")
 
 
 def test_cluster_links_lists_both_directions_with_send_buffer_usage() -> None:
     sim = World().cluster(2).sims["A"]
-    link = sim.view_of("B").link
+    link = sim.view_of("B").outbound_link
     assert link is not None
     shown: Any = views.links_view(sim.core, {link.link_id: 70})
     names = ("direction", "node", "events", "send-buffer-used")

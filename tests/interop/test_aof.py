@@ -45,7 +45,7 @@ COMMANDS = (
 def populate(client: RawClient) -> None:
     for line in COMMANDS:
         reply = client.call(*line.split())
-        assert reply.kind != b"-", (line, reply)
+        assert reply.type_byte != b"-", (line, reply)
 
 
 def digest(client: RawClient) -> bytes:
@@ -86,7 +86,7 @@ def test_aof_round_trips_between_clustrio_and_redis(
     options = ("--aof-use-rdb-preamble", preamble)
     with start_server(writer, tmp_path, *options) as server, client_of(server) as client:
         populate(client)
-        assert client.call("BGREWRITEAOF").kind == b"+"
+        assert client.call("BGREWRITEAOF").type_byte == b"+"
         wait_for_rewrite(client)
         client.call("SET", "after", "rewrite")
         client.call("XADD", "stream", "*", "e", "f")

@@ -26,7 +26,7 @@ def check_aof(path: Path, *, fixes: bool = False) -> tuple[bool, str]:
         as_json=False,
         only_checks=False,
         lists_keys=False,
-        top=0,
+        largest_key_count=0,
         truncates_at_error=fixes,
     )
     return FORMATS["aof"].dump(request), out.getvalue()

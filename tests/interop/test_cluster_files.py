@@ -9,7 +9,7 @@ import pytest
 from clustrio.node.client.nodes import parse_nodes
 from clustrio.node.data.clock import Clock
 from clustrio.node.data.keyspace import Keyspace
-from clustrio.node.formats.rdb import RdbMetadata, write_snapshot
+from clustrio.node.formats.rdb import RdbMetadata, encode_snapshot_chunks
 from clustrio.slots.hashing import key_slot
 
 from ..support.servers import ServerProcess, client_of, start_clustrio, start_redis
@@ -30,7 +30,7 @@ def write_startup_files(directory: Path) -> None:
     keyspace = Keyspace(1, False, Clock(0), Random(1))
     for key in (FREE, OWN, FOREIGN):
         keyspace.database(0).set(key, b"value")
-    (directory / "dump.rdb").write_bytes(b"".join(write_snapshot(keyspace, RdbMetadata(1))))
+    (directory / "dump.rdb").write_bytes(b"".join(encode_snapshot_chunks(keyspace, RdbMetadata(1))))
 
 
 def state_after_startup(start: Callable[..., ServerProcess], directory: Path) -> list[object]:

@@ -29,13 +29,13 @@ SERVERS = [
 def write_sample_keys(client: RawClient, tag: str) -> None:
     for line in ("SET {} #WRITES:1", "MULTI", "RPUSH {}:list a b", "LPOP {}:list", "EXEC"):
         reply = client.call(*line.replace("{}", tag).split())
-        assert reply.kind != b"-", (line, reply)
+        assert reply.type_byte != b"-", (line, reply)
 
 
 def read_aof_history(incr_aof: Path) -> History:
     reader = HistoryReader()
-    reader.on_entries(AofReader(with_annotations=True).feed(incr_aof.read_bytes()))
-    assert not reader.unaccounted_bytes
+    reader.on_aof_entries(AofReader(with_annotations=True).feed(incr_aof.read_bytes()))
+    assert not reader.command_bytes_after_record
     return reader.record.history
 
 
@@ -59,7 +59,7 @@ def test_redis_and_valkey_load_and_append_to_files_with_data_history(
         client.call("BGREWRITEAOF")
         wait_for_rewrite(client)
         write_sample_keys(client, "incremental")
-        assert client.call("SAVE").kind == b"+"
+        assert client.call("SAVE").type_byte == b"+"
         expected = digest(client)
         shut_down(server, client)
     (base,), (incr_aof,) = (tmp_path.glob(f"*/*.{kind}.*") for kind in ("base", "incr"))

@@ -13,12 +13,12 @@ from clustrio.tools.common.wire import LocalConnection
 from clustrio.tools.local.bootstrap import (
     form_cluster,
     meet,
-    running,
+    running_nodes,
     wait_for_agreement,
     wait_until_ready,
 )
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.server_process import CLUSTRIO
 from clustrio.tools.local.views import wait_until
@@ -52,7 +52,7 @@ def subscribe(node: Node, kind: str = "SUBSCRIBE") -> LocalConnection:
 
 
 def test_mixed_cluster_agrees_on_failure_and_recovery_of_either_server_type() -> None:
-    with running(clustrio=2, redis=2, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_nodes(clustrio=2, redis=2, timeout_ms=TIMEOUT_MS) as nodes:
         before = comparable_view(nodes[0].cluster_nodes())
         for victim in (nodes[3], nodes[0]):
             survivors = [node for node in nodes if node is not victim]
@@ -67,7 +67,7 @@ def test_mixed_cluster_agrees_on_failure_and_recovery_of_either_server_type() ->
 
 
 def test_publish_from_redis_reaches_clustrio_nodes_and_cluster_stays_healthy() -> None:
-    with running(clustrio=2, redis=2, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_nodes(clustrio=2, redis=2, timeout_ms=TIMEOUT_MS) as nodes:
         real_listener = subscribe(nodes[2])
         for publisher in (nodes[3], nodes[2]):
             for number in range(200):
@@ -88,7 +88,7 @@ def test_publish_from_redis_reaches_clustrio_nodes_and_cluster_stays_healthy() -
 
 
 def test_clustrio_votes_promote_replica_of_killed_redis_primary() -> None:
-    with running(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_nodes(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
         first, second, real, replica = nodes
         form_cluster([first, second, real], [(replica, real)])
         real_id, replica_id = real.node_id, replica.node_id
@@ -113,7 +113,7 @@ def test_clustrio_votes_promote_replica_of_killed_redis_primary() -> None:
 
 
 def test_redis_votes_promote_clustrio_replica_on_forced_failover() -> None:
-    with running(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_nodes(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
         primary, replica, *real = nodes
         form_cluster([primary, *real], [(replica, primary)])
         primary_id, replica_id = primary.node_id, replica.node_id
@@ -140,7 +140,7 @@ def test_redis_votes_promote_clustrio_replica_on_forced_failover() -> None:
 
 
 def test_clustrio_and_redis_accept_each_others_failover_takeover() -> None:
-    with running(clustrio=2, redis=3, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_nodes(clustrio=2, redis=3, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
         ours, our_replica, theirs, their_replica, other = nodes
         form_cluster([ours, theirs, other], [(our_replica, ours), (their_replica, theirs)])
         for replica, primary in ((our_replica, ours), (their_replica, theirs)):
@@ -159,7 +159,7 @@ def test_clustrio_and_redis_accept_each_others_failover_takeover() -> None:
 @pytest.mark.skipif(not IS_LINUX, reason="only Linux has all of 127.0.0.0/8")
 def test_announced_ip_ports_and_hostname_propagate_in_mixed_cluster() -> None:
     options = {"bind": "127.0.0.1 127.0.0.2"}
-    with running(2, 1, formed=False, timeout_ms=TIMEOUT_MS, options=options) as nodes:
+    with running_nodes(2, 1, formed=False, timeout_ms=TIMEOUT_MS, options=options) as nodes:
         plain, ours, theirs = nodes
         announced = ((ours, 1111, "ours.example"), (theirs, 2222, "theirs.example"))
         for node, port, name in announced:
@@ -192,7 +192,7 @@ def test_clustrio_and_redis_restart_from_each_others_nodes_conf() -> None:
         server={2: redis, 5: redis},
         mode="processes",
         node_timeout_ms=TIMEOUT_MS,
-        _internal=NO_RELAY,
+        _internal=NO_RELAY_OPTIONS,
     ) as cluster:
         nodes = cluster.nodes
         ours, theirs, other, our_replica, their_replica, _ = nodes
@@ -235,7 +235,7 @@ def wait_for_pending_meets(nodes: Sequence[Node]) -> None:
 
 
 def test_reset_and_forgotten_node_leaves_mixed_cluster_and_can_rejoin() -> None:
-    with running(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_nodes(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
         *members, spare = nodes
         form_cluster(members)
         for joining in (spare, members[0]):

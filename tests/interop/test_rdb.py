@@ -16,8 +16,8 @@ from clustrio.node.formats.rdb import (
     ReadOptions,
     SnapshotReader,
     decode_value_untrusted,
+    encode_snapshot_chunks,
     encode_value,
-    write_snapshot,
 )
 from clustrio.node.values.numbers import format_double_shortest
 
@@ -73,7 +73,7 @@ def config_get(client: RawClient, name: str) -> str:
 def reload_rdb(client: RawClient, data: bytes) -> None:
     """Make redis-server replace its data with the given RDB file."""
     Path(config_get(client, "dir"), "dump.rdb").write_bytes(data)
-    assert client.call("DEBUG", "RELOAD", "NOSAVE").kind == b"+"
+    assert client.call("DEBUG", "RELOAD", "NOSAVE").type_byte == b"+"
 
 
 def digest(client: RawClient) -> bytes:
@@ -149,7 +149,7 @@ def test_rdb_from_redis_round_trips_through_our_reader_and_writer(redis: RawClie
     keyspace = load_rdb(Path(config_get(redis, "dir"), "dump.rdb").read_bytes())
     assert data_digest(keyspace) == before
     for compress in (True, False):
-        data = b"".join(write_snapshot(keyspace, RdbMetadata(1), compress=compress))
+        data = b"".join(encode_snapshot_chunks(keyspace, RdbMetadata(1), compress=compress))
         assert data.startswith(b"REDIS0010")
         redis.call("FLUSHALL")
         reload_rdb(redis, data)
@@ -191,7 +191,7 @@ def test_redis_loads_our_rdb_with_random_values(redis: RawClient, seed: int) -> 
         if random.randrange(3) == 0:
             database.expire_at(key, FAR_FUTURE_MS + number)
     redis.call("CONFIG", "SET", "sanitize-dump-payload", "yes")
-    reload_rdb(redis, b"".join(write_snapshot(keyspace, RdbMetadata(1))))
+    reload_rdb(redis, b"".join(encode_snapshot_chunks(keyspace, RdbMetadata(1))))
     redis.call("CONFIG", "SET", "sanitize-dump-payload", "no")
     assert digest(redis) == data_digest(keyspace)
     assert redis.call("SAVE").text == b"OK"
@@ -199,7 +199,9 @@ def test_redis_loads_our_rdb_with_random_values(redis: RawClient, seed: int) -> 
     for database in keyspace.existing_databases():
         other = reloaded.database(database.index)
         for key, value, expire_at_ms in database.items():
-            assert to_builtin_with_metadata(other.stored(key)) == to_builtin_with_metadata(value)
+            assert to_builtin_with_metadata(
+                other.get_even_if_expired(key)
+            ) == to_builtin_with_metadata(value)
             assert other.expiry(key) == expire_at_ms
 
 

@@ -181,7 +181,7 @@ def background_incr_load(server: ServerProcess) -> Iterator[list[int]]:
             while not stop_event.is_set():
                 index = number % len(acked_counts)
                 replies = client.pipeline([(b"INCR", b"c%d" % index), (b"LPUSH", b"l", b"x")])
-                if replies[0].kind != b":":
+                if replies[0].type_byte != b":":
                     return
                 acked_counts[index] = replies[0].number
                 number += 1

@@ -53,7 +53,7 @@ def test_finalizer_can_send_a_command_although_the_server_thread_allocates(
     replies: list[object] = []
     kept: list[object] = []
     with Server() as server:
-        client, node = server.client(), server._node
+        client, node = server.client(), server._node_thread
         assert node is not None
 
         def finalize() -> None:
@@ -69,7 +69,7 @@ def test_finalizer_can_send_a_command_although_the_server_thread_allocates(
 
         def has_replied() -> bool:
             # A cycle survives in an older generation if a collection runs while it is being built.
-            node.run(create_garbage)
+            node.run_in_thread(create_garbage)
             return bool(replies)
 
         wait_for(has_replied)

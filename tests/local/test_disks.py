@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def cluster(shared: LocalCluster) -> LocalCluster:
     shared.reset()
-    if shared.nodes[0].plan.command and not children.CAN_LIMIT_WRITES:
+    if shared.nodes[0].launch_plan.server_command and not children.CAN_BLOCK_FILE_WRITES:
         with pytest.raises(NotSupportedError, match="external server requires Linux"):
             shared.fill_disk(1)
         pytest.skip("only Linux can fill the disk of an external server")

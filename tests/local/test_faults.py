@@ -28,12 +28,14 @@ def is_connection_refused(node: Node) -> bool:
 
 
 def has_link_faults(cluster: LocalCluster) -> bool:
-    return cluster.relay.run(lambda rules: bool(rules.cuts or rules.slow))
+    return cluster.relay.update_link_faults(
+        lambda rules: bool(rules.cut_links or rules.delay_by_link)
+    )
 
 
 def is_bus_connection_refused(node: Node) -> bool:
     with socket.socket() as probe:
-        return probe.connect_ex((node.host, node.plan.ports.announced_bus_port)) != 0
+        return probe.connect_ex((node.host, node.launch_plan.ports.announced_bus_port)) != 0
 
 
 def command_fails(node: Node, *command: str) -> bool:
@@ -114,7 +116,9 @@ def test_undoing_a_fault_leaves_overlapping_faults_in_effect(shared: LocalCluste
     with shared.slow(2, 1):
         with shared.slow(2, 2):
             second.undo()
-        assert shared.relay.run(lambda rules: {*rules.slow.values()}) == {LinkDelay(1)}
+        assert shared.relay.update_link_faults(lambda rules: {*rules.delay_by_link.values()}) == {
+            LinkDelay(1)
+        }
     assert not has_link_faults(shared)
     shared.wait_for_ok()
     with shared.inject_error("LOADING", command="time", node=2):

@@ -16,7 +16,7 @@ def load(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """Fake the load average of a machine with two cores. Tests set the list's only item."""
     current_load = [0.0]
     monkeypatch.setattr(system_load, "core_count", lambda: 2)
-    monkeypatch.setattr(system_load, "load", lambda: current_load[0])
+    monkeypatch.setattr(system_load, "load_average", lambda: current_load[0])
     return current_load
 
 
@@ -25,7 +25,7 @@ def test_timeout_multiplier_grows_with_system_load(
     load: list[float], processes: int, slowness: int
 ) -> None:
     load[0] = processes
-    assert system_load.slowness() == slowness
+    assert system_load.timeout_scale_factor() == slowness
 
 
 def test_local_cluster_defaults_to_processes_on_busy_machine(

@@ -15,7 +15,7 @@ MINE, OTHER = "a" * 40, "b" * 40
 def test_primary_serves_immediately_only_if_cluster_is_new(tmp_path: Path, is_fresh: bool) -> None:
     """A restarted primary must first check whether another node has taken over its slots."""
     held = ReservedClusterPorts(1, None, relayed=False)
-    port, bus_port = held.nodes[0].port, held.nodes[0].bus_port
+    port, bus_port = held.node_ports[0].port, held.node_ports[0].bus_port
     nodes_conf = tmp_path / "nodes.conf"
     nodes_conf.write_text(
         f"{MINE} 127.0.0.1:{port}@{bus_port} myself,master - 0 0 1 connected 0-8191\n"
@@ -29,7 +29,7 @@ def test_primary_serves_immediately_only_if_cluster_is_new(tmp_path: Path, is_fr
     )
     server = EmbeddableServer(options, "seed", own_process=False)
     try:
-        server.prepare(is_fresh=is_fresh)
+        server.listen_and_load_config(is_fresh=is_fresh)
         cluster = server.machine.cluster
         assert cluster is not None
         update_clock(server.machine.clock)

@@ -14,7 +14,7 @@ def test_reserved_ports_are_distinct_and_node_can_listen_on_them() -> None:
     try:
         numbers = [
             number
-            for ports in reserved.nodes
+            for ports in reserved.node_ports
             for number in (
                 ports.port,
                 ports.bus_port,
@@ -36,21 +36,21 @@ def test_other_socket_cannot_bind_reserved_port_until_released() -> None:
     reserved = ReservedClusterPorts(1, None, relayed=False)
     try:
         with socket.socket() as other_socket, pytest.raises(OSError, match="in use"):
-            other_socket.bind(("127.0.0.1", reserved.nodes[0].port))
+            other_socket.bind(("127.0.0.1", reserved.node_ports[0].port))
     finally:
         reserved.close()
     with socket.socket() as other_socket:
-        other_socket.bind(("127.0.0.1", reserved.nodes[0].port))
+        other_socket.bind(("127.0.0.1", reserved.node_ports[0].port))
 
 
 def test_reserved_port_range_starts_at_requested_port() -> None:
     free = ReservedClusterPorts(1, None, relayed=False)
-    port = free.nodes[0].port
+    port = free.node_ports[0].port
     free.close()
     reserved = ReservedClusterPorts(1, port, relayed=True)
     try:
-        assert reserved.nodes[0].announced_port == port
-        assert reserved.nodes[0].port != port
+        assert reserved.node_ports[0].announced_port == port
+        assert reserved.node_ports[0].port != port
     finally:
         reserved.close()
 

@@ -9,7 +9,7 @@ import pytest
 
 from clustrio.tools.local.ports import ReservedClusterPorts, listen
 from clustrio.tools.local.relay import (
-    CLIENTS_INDEX,
+    CLIENTS_ENDPOINT_INDEX,
     RETRANSMISSION_MS,
     LinkDelay,
     LinkFaults,
@@ -24,13 +24,13 @@ LINK, REVERSE_LINK = (0, 1), (1, 0)
 
 def sample_delays_ms(slowness: LinkDelay, seed: int = 1, count: int = 400) -> list[float]:
     rules = LinkFaults(seed)
-    rules.slow[LINK] = slowness
+    rules.delay_by_link[LINK] = slowness
     return [rules.delay_s(LINK) * 1000 for _ in range(count)]
 
 
 def test_relay_does_not_delay_link_without_fault() -> None:
     rules = LinkFaults(1)
-    rules.slow[LINK] = LinkDelay(50, 10, 0.5)
+    rules.delay_by_link[LINK] = LinkDelay(50, 10, 0.5)
     assert rules.delay_s(REVERSE_LINK) == 0.0
 
 
@@ -58,10 +58,10 @@ def test_relay_delays_are_reproducible_with_same_seed() -> None:
 
 def test_heal_all_removes_every_link_fault() -> None:
     rules = LinkFaults(1)
-    rules.cuts.add(LINK)
-    rules.slow[REVERSE_LINK] = LinkDelay(5, 0, 0)
+    rules.cut_links.add(LINK)
+    rules.delay_by_link[REVERSE_LINK] = LinkDelay(5, 0, 0)
     rules.heal_all()
-    assert (rules.cuts, rules.slow) == (set(), {})
+    assert (rules.cut_links, rules.delay_by_link) == (set(), {})
 
 
 # ---- real connections ----------------------------------------------------------------------------
@@ -71,12 +71,12 @@ def test_heal_all_removes_every_link_fault() -> None:
 def server() -> Iterator[tuple[Relay, socket.socket, int]]:
     """Yield a relay, the listening socket of a fake node, and the relay's port for that node."""
     held = ReservedClusterPorts(1, None, relayed=True)
-    relay = Relay(plan_nodes(1, 0, held.nodes, Path(), [None], 1), 1)
+    relay = Relay(plan_nodes(1, 0, held.node_ports, Path(), [None], 1), 1)
     try:
-        with listen(held.nodes[0].port) as node:
+        with listen(held.node_ports[0].port) as node:
             node.settimeout(60)
             relay.open_listeners(0)
-            yield relay, node, held.nodes[0].announced_port
+            yield relay, node, held.node_ports[0].announced_port
     finally:
         relay.close()
         held.close()
@@ -87,7 +87,7 @@ def test_relay_never_forwards_connection_closed_during_partition(
     server: tuple[Relay, socket.socket, int],
 ) -> None:
     relay, node, port = server
-    relay.run(lambda rules: rules.cuts.add((CLIENTS_INDEX, 0)))
+    relay.update_link_faults(lambda rules: rules.cut_links.add((CLIENTS_ENDPOINT_INDEX, 0)))
     idle = relay_task_count(relay)
     for is_reset in (False, True):
         with socket.create_connection(("127.0.0.1", port), 60) as caller:
@@ -100,7 +100,7 @@ def test_relay_never_forwards_connection_closed_during_partition(
         caller.sendall(b"I have ")
         caller.sendall(b"patience")
         wait_for(lambda: relay_task_count(relay) > idle)
-        relay.run(LinkFaults.heal_all)
+        relay.update_link_faults(LinkFaults.heal_all)
         accepted, _ = node.accept()
         with accepted:
             accepted.settimeout(60)
@@ -111,4 +111,4 @@ def test_relay_never_forwards_connection_closed_during_partition(
 
 
 def relay_task_count(relay: Relay) -> int:
-    return relay.run(lambda _: len(relay._nursery.child_tasks))
+    return relay.update_link_faults(lambda _: len(relay._nursery.child_tasks))

@@ -7,7 +7,12 @@ import pytest
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.errors import LocalServerError
-from clustrio.tools.local.saved_cluster import ClusterShape, replace_ports, save_shape, saved_shape
+from clustrio.tools.local.saved_cluster import (
+    ClusterShape,
+    load_saved_shape,
+    replace_ports,
+    save_shape,
+)
 from clustrio.tools.local.shape import Ports
 
 #: The timeout is long, because restarting all nodes concurrently may overload the machine.
@@ -59,13 +64,13 @@ def create_node_directories(path: Path, count: int) -> Path:
 
 
 def test_saved_cluster_shape_is_read_from_its_directory(tmp_path: Path) -> None:
-    assert saved_shape(tmp_path, 5, 2) is None
+    assert load_saved_shape(tmp_path, 5, 2) is None
     (tmp_path / "node-modules").mkdir()
-    assert saved_shape(tmp_path, None, None) is None
+    assert load_saved_shape(tmp_path, None, None) is None
     create_node_directories(tmp_path, 4)
     save_shape(tmp_path, ClusterShape(2, 1))
     for requested in [(None, None), (2, None), (None, 1), (2, 1)]:
-        assert saved_shape(tmp_path, *requested) == ClusterShape(2, 1)
+        assert load_saved_shape(tmp_path, *requested) == ClusterShape(2, 1)
 
 
 @pytest.mark.parametrize(("primaries", "replicas"), [(3, None), (None, 0), (4, 0)])
@@ -74,21 +79,21 @@ def test_saved_cluster_rejects_different_primary_or_replica_count(
 ) -> None:
     save_shape(create_node_directories(tmp_path, 4), ClusterShape(2, 1))
     with pytest.raises(LocalServerError, match=r"2 primaries with 1 replica each, .*--fresh"):
-        saved_shape(tmp_path, primaries, replicas)
+        load_saved_shape(tmp_path, primaries, replicas)
 
 
 def test_saved_cluster_with_missing_nodes_conf_is_rejected(tmp_path: Path) -> None:
     save_shape(create_node_directories(tmp_path, 4), ClusterShape(2, 1))
     (tmp_path / "node-2" / "nodes.conf").unlink()
     with pytest.raises(LocalServerError, match=r"only 3 of its 4 node-\*/nodes\.conf files"):
-        saved_shape(tmp_path, None, None)
+        load_saved_shape(tmp_path, None, None)
 
 
 def test_saved_cluster_without_recorded_shape_requires_explicit_node_counts(tmp_path: Path) -> None:
     create_node_directories(tmp_path, 4)
     with pytest.raises(LocalServerError, match="contains 4 nodes"):
-        saved_shape(tmp_path, None, None)
-    assert saved_shape(tmp_path, 2, 1) == ClusterShape(2, 1)
+        load_saved_shape(tmp_path, None, None)
+    assert load_saved_shape(tmp_path, 2, 1) == ClusterShape(2, 1)
 
 
 def test_rewriting_ports_in_nodes_conf_changes_nothing_else() -> None:

@@ -5,7 +5,7 @@ import pytest
 from clustrio.gossip.messages import NodeFlag
 from clustrio.gossip.nodes_conf import decode_nodes_conf
 from clustrio.tools.local.errors import LocalServerError
-from clustrio.tools.local.shape import check_shape, node_options, nodes_conf, slot_ranges
+from clustrio.tools.local.shape import check_shape, initial_nodes_conf, node_options, slot_ranges
 
 from ..support.node_plans import make_node_plans
 
@@ -26,7 +26,7 @@ def test_local_cluster_node_ids_are_determined_by_seed() -> None:
 def test_generated_nodes_conf_files_agree_except_for_myself_flag() -> None:
     all_plans = make_node_plans(replicas=2)
     for plan in all_plans:
-        stored = decode_nodes_conf(nodes_conf(all_plans, plan.index))
+        stored = decode_nodes_conf(initial_nodes_conf(all_plans, plan.index))
         assert stored.myself.node_id == plan.node_id
         assert [node.node_id for node in stored.nodes] == [each.node_id for each in all_plans]
         for node, each in zip(stored.nodes, all_plans, strict=True):

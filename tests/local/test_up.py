@@ -45,7 +45,7 @@ class Shell:
             check=False,
         )
 
-    def watch(self, *arguments: str, **variables: str) -> subprocess.Popen[str]:
+    def start_foreground(self, *arguments: str, **variables: str) -> subprocess.Popen[str]:
         """Start a cluster without replicas in the foreground."""
         return subprocess.Popen(
             [*CLUSTRIO_COMMAND, "up", "--json", "--replicas", "0", *arguments],
@@ -172,7 +172,7 @@ def test_status_cleans_up_cluster_whose_supervisor_was_killed(shell: Shell) -> N
 def test_foreground_up_exits_cleanly_on_sigint_or_sigterm(
     shell: Shell, number: signal.Signals
 ) -> None:
-    process = shell.watch("--primaries", "1")
+    process = shell.start_foreground("--primaries", "1")
     assert process.stdout is not None
     with process.stdout:
         assert json.loads(process.stdout.readline())["url"].startswith("redis://")
@@ -181,7 +181,7 @@ def test_foreground_up_exits_cleanly_on_sigint_or_sigterm(
 
 
 def test_foreground_cluster_is_found_by_status_and_stopped_by_down(shell: Shell) -> None:
-    process = shell.watch("--primaries", "1")
+    process = shell.start_foreground("--primaries", "1")
     assert process.stdout is not None
     with process.stdout:
         (node,) = json.loads(process.stdout.readline())["nodes"]
@@ -218,7 +218,7 @@ def test_killing_foreground_up_leaves_no_process_port_or_file(
     shell: Shell, server: str | None
 ) -> None:
     chosen = ("--server", server) if server else ()
-    process = shell.watch("--primaries", "3", *chosen, TMPDIR=str(shell.directory))
+    process = shell.start_foreground("--primaries", "3", *chosen, TMPDIR=str(shell.directory))
     assert process.stdout is not None
     with process.stdout:
         try:

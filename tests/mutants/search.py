@@ -7,8 +7,8 @@ from argparse import ArgumentParser
 from itertools import count
 
 from clustrio.tools.laboratory.sim.nodes.cli import run_job
-from clustrio.tools.laboratory.sim.nodes.isolation import preload
-from clustrio.tools.laboratory.sim.parallel import Job
+from clustrio.tools.laboratory.sim.nodes.isolation import preload_server
+from clustrio.tools.laboratory.sim.parallel import SimulationJob
 from clustrio.tools.laboratory.sim.verdict import Verdict
 
 
@@ -25,11 +25,15 @@ def main() -> None:
     parser.add_argument("--kind")
     parser.add_argument("--bug")
     options = parser.parse_args()
-    preload()
+    preload_server()
     fixed = ("faults", None), ("kind", options.kind), ("bug", options.bug)
     for seed in count(options.seed):
-        outcome = run_job(Job(seed, None, fixed))
-        failure = "" if outcome.verdict is Verdict.OK else f"{outcome.checker}: {outcome.text}"
+        outcome = run_job(SimulationJob(seed, None, fixed))
+        failure = (
+            ""
+            if outcome.verdict is Verdict.OK
+            else f"{outcome.failed_checker}: {outcome.failure_message}"
+        )
         if failure or _child_cpu_seconds() >= options.seconds:
             json.dump([seed, failure, _child_cpu_seconds()], sys.stdout)
             return

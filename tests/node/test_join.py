@@ -59,4 +59,4 @@ def test_cluster_join_accepts_bus_protected_by_loopback_tls_or_secret(line: str)
 def test_cluster_join_and_maxmemory_auto_limit_client_buffers_by_default(
     text: str, limit_bytes: int
 ) -> None:
-    assert load_config(text).maxmemory_clients.to_bytes_of_total(100) == limit_bytes
+    assert load_config(text).maxmemory_clients.resolve_to_bytes(100) == limit_bytes

@@ -28,7 +28,7 @@ def trace_request(plane: DataPlane, request: list[bytes]) -> Iterator[tuple[str,
     """Yield the file and name of each function in the node package that one request calls."""
     client, server = socket.socketpair()
     with client:
-        plane.add(server)
+        plane.add_client(server)
         client.sendall(encode_command([b"PING"]))
         assert plane.serve_until(0)
         client.sendall(encode_command(request))
@@ -56,8 +56,8 @@ def add_replica_and_aof(node: MemoryNode) -> None:
     machine = node.machine
     machine.keyspace.effects.add_consumer(AofBuffer(machine.clock))
     replica = node.connect()
-    replica.receive(["REPLCONF", "listening-port", "1"])
-    replica.receive(["PSYNC", "?", "-1"])
+    replica.send_undecoded(["REPLCONF", "listening-port", "1"])
+    replica.send_undecoded(["PSYNC", "?", "-1"])
     machine.replication.start_snapshot(machine.replication.replicas[:])
     machine.replication.put_replica_online(machine.replication.replicas[0])
     machine.clients.pop_ready_sessions()

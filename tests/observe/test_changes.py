@@ -35,11 +35,11 @@ def test_failover_produces_events_from_pfail_to_promotion() -> None:
     assert events_after_change(a=evolve(FIRST, is_reachable=False)) == [
         ("unreachable", "one:1 does not answer")
     ]
-    assert events_after_change(b=evolve(SECOND, health={"a": "fail?"})) == [
+    assert events_after_change(b=evolve(SECOND, peer_health={"a": "fail?"})) == [
         ("pfail", "two:2 sees one:1 as PFAIL")
     ]
     assert events_after_change(
-        b=evolve(SECOND, health={"a": "fail"}, state="fail", votes_granted=1)
+        b=evolve(SECOND, peer_health={"a": "fail"}, cluster_state="fail", votes_granted=1)
     ) == [
         ("fail", "two:2 sees one:1 as FAIL"),
         ("vote", "two:2 grants its vote"),

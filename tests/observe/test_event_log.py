@@ -1,6 +1,6 @@
 """Tests of EventLog, which turns the reports of nodes into the events that users see."""
 
-from clustrio.tools.observe.event_log import Event, EventLog, Fields
+from clustrio.tools.observe.event_log import Event, EventLog, ReportFields
 from clustrio.tools.observe.plans import ClusterPlanReply
 from clustrio.tools.observe.sentences import describe_event
 
@@ -38,7 +38,7 @@ def test_event_log_reports_each_step_of_failover() -> None:
         ("slots", 1, 4, [[0, 5460]]),
     ]
     # Other nodes adopting the new slot owner causes no further event.
-    taken: Fields = {"node_id": "id4", "slots": SHARD_SLOT_RANGES[0], "config_epoch": 7}
+    taken: ReportFields = {"node_id": "id4", "slots": SHARD_SLOT_RANGES[0], "config_epoch": 7}
     assert not log.handle_report(1015, "id2", "SlotsTaken", taken)
     assert log.record_repair(3000, 1)
     assert log.syncing_nodes == [1]
@@ -77,12 +77,12 @@ def test_event_log_reports_orphaned_slots_if_failed_primary_has_no_replica() -> 
 
 def test_event_log_tracks_moved_slots_and_ignores_older_epoch_claims() -> None:
     log = make_event_log()
-    taken: Fields = {"node_id": "id2", "slots": "0-99", "config_epoch": 9}
+    taken: ReportFields = {"node_id": "id2", "slots": "0-99", "config_epoch": 9}
     events = log.handle_report(10, "id3", "SlotsTaken", taken)
     assert summarize_events(events, "from", "to", "ranges", "why") == [
         ("slots", 1, 2, [[0, 99]], "moved")
     ]
-    outdated: Fields = {"node_id": "id1", "slots": "0-99", "config_epoch": 1}
+    outdated: ReportFields = {"node_id": "id1", "slots": "0-99", "config_epoch": 1}
     assert not log.handle_report(11, "id4", "SlotsTaken", outdated)
     assert len(log.slots_of(2)) == 5462 + 100
 
@@ -90,7 +90,7 @@ def test_event_log_tracks_moved_slots_and_ignores_older_epoch_claims() -> None:
 def test_event_log_infers_election_before_winner_reports_it() -> None:
     log = make_event_log()
     log.record_fault(0, 1, "kill", "you", {})
-    taken: Fields = {"node_id": "id4", "slots": SHARD_SLOT_RANGES[0], "config_epoch": 7}
+    taken: ReportFields = {"node_id": "id4", "slots": SHARD_SLOT_RANGES[0], "config_epoch": 7}
     events = log.handle_report(1100, "id2", "SlotsTaken", taken)
     assert summarize_events(events, "n", "epoch", "from", "to") == [
         ("elected", 4, 7),
@@ -118,7 +118,9 @@ def test_event_log_clears_failure_known_only_from_fail_message() -> None:
 
 
 def make_node_plan(state: str, shards: int = 3, version: int = 1) -> ClusterPlanReply:
-    return ClusterPlanReply(state, "node-1 is why", shards, 1, cluster_id="ours", version=version)
+    return ClusterPlanReply(
+        state, "node-1 is why", shards, 1, cluster_id="ours", shape_version=version
+    )
 
 
 def event_log_with_wiped_node(replicas: int) -> EventLog:
@@ -147,7 +149,7 @@ def test_wiped_node_regains_its_number_once_old_identity_has_no_slots() -> None:
     assert (log.fault_of(1), log.syncing_nodes) == (None, [1])
     # Reports about the former identity don't apply to the new node.
     assert not log.handle_report(4, "id2", "NodeFailed", {"node_id": "id1", "via": "QUORUM"})
-    step: Fields = {"verb": "forget", "reason": "node-2 forgets the former node-1"}
+    step: ReportFields = {"verb": "forget", "reason": "node-2 forgets the former node-1"}
     (event,) = log.handle_report(5, "id2", "StepTaken", step)
     assert describe_event(event) == "node 2 forgets the former node 1"
 

@@ -10,14 +10,14 @@ from clustrio.tools.observe.reports import Reporter, ReportSocket
 
 def test_report_reader_parses_report_fed_byte_by_byte() -> None:
     with ReportSocket() as reports:
-        with contextlib.closing(Reporter(reports.address, "id")) as reporter:
+        with contextlib.closing(Reporter(reports.port_and_secret, "id")) as reporter:
             reporter.report(PlanStepStarted("move", "balance"))
         with reports.socket.accept()[0] as node:
-            reader = reports.reader()
+            reader = reports.new_reader()
             found = [each for byte in iter(lambda: node.recv(1), b"") for each in reader.feed(byte)]
     assert [(each.node_id, each.fields["verb"]) for each in found] == [("id", "move")]
 
 
 def test_report_reader_rejects_wrong_secret() -> None:
     with ReportSocket() as reports, pytest.raises(ValueError, match="secret"):
-        reports.reader().feed(b"0" * 32 + b'\n[0, "id", "StepTaken", {}]\n')
+        reports.new_reader().feed(b"0" * 32 + b'\n[0, "id", "StepTaken", {}]\n')

@@ -18,9 +18,9 @@ def check_layout(browser: Browser, width: int, scheme: str) -> None:
     """Assert that the page fits a window of this width, in light or dark mode."""
     browser.resize(width, 900)
     browser.emulate_media(prefers_color_scheme=scheme)
-    browser.wait("new Promise(done => requestAnimationFrame(() => done(true)))")
+    browser.wait_until_truthy("new Promise(done => requestAnimationFrame(() => done(true)))")
     # A busy browser may need more than one frame to redraw the ring.
-    browser.wait(f"document.documentElement.scrollWidth <= {width}")
+    browser.wait_until_truthy(f"document.documentElement.scrollWidth <= {width}")
     # Every node must be inside the ring's drawing area, so that none overlaps the toolbar.
     outside = browser.evaluate(
         """(() => { const ring = document.querySelector('#ring').getBoundingClientRect();

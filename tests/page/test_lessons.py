@@ -8,7 +8,7 @@ from importlib import resources
 
 import pytest
 
-from clustrio.tools.dev.docs.simulator.lessons import LESSONS, measure, story_of
+from clustrio.tools.dev.docs.simulator.lessons import MEASUREMENTS_BY_LESSON, measure, story_of
 
 
 @pytest.mark.parametrize(
@@ -56,7 +56,7 @@ def test_durable_lesson_events_match_its_measured_number() -> None:
 def test_every_lesson_on_page_has_measurement() -> None:
     script = resources.files("clustrio.tools.dev.docs.simulator").joinpath("static", "lessons.js")
     names = re.findall(r"name: '(\w+)'", script.read_text(encoding="utf-8"))
-    assert names == list(LESSONS)
+    assert names == list(MEASUREMENTS_BY_LESSON)
 
 
 def test_browser_simulator_imports_without_compiled_packages() -> None:

@@ -44,7 +44,7 @@ def control() -> Iterator[ControlPort]:
         mode="processes",
         node_timeout_ms=2000,
         options={"cluster-suspect-on-refusal": "auto"},
-        _internal=InternalOptions(direct_clients=True, reports=True),
+        _internal=InternalOptions(clients_bypass_relay=True, reports_gossip_events=True),
     )
     with cluster, ControlPort(cluster) as control:
         yield control
@@ -53,8 +53,8 @@ def control() -> Iterator[ControlPort]:
 @pytest.fixture(scope="module")
 def browser(control: ControlPort) -> Iterator[Browser]:
     with Browser() as browser:
-        browser.open(control.address.page)
-        browser.wait("document.querySelectorAll('.node').length === 6")
+        browser.open(control.address.page_url)
+        browser.wait_until_truthy("document.querySelectorAll('.node').length === 6")
         yield browser
 
 
@@ -76,7 +76,7 @@ def test_live_page_kill_button_shows_failover_steps_in_order(browser: Browser) -
     color = browser.evaluate(FIRST_ARC_COLOR_JS)
     browser.click(".node[data-n='1']")
     browser.click("#tools [data-act='kill']")
-    browser.wait(
+    browser.wait_until_truthy(
         "document.querySelector('.end')?.textContent.includes('answered again')", FAILOVER_TIMEOUT_S
     )
     lines = latest_incident_lines(browser)
@@ -86,12 +86,16 @@ def test_live_page_kill_button_shows_failover_steps_in_order(browser: Browser) -
     ]
     assert positions == sorted(positions), lines
     assert slot_count_of_node_4(browser) == 5461
-    browser.wait("document.querySelector('#headline').textContent.endsWith('answered again.')")
+    browser.wait_until_truthy(
+        "document.querySelector('#headline').textContent.endsWith('answered again.')"
+    )
     # The keys are the same, so they keep their color.
     assert browser.evaluate(FIRST_ARC_COLOR_JS) == color
     browser.click("#advice button")
-    browser.wait("document.querySelector('#story').textContent.includes('Node 1 is now in sync')")
-    assert browser.problems == []
+    browser.wait_until_truthy(
+        "document.querySelector('#story').textContent.includes('Node 1 is now in sync')"
+    )
+    assert browser.page_errors == []
 
 
 #: Node 4 has taken over from node 1, but the machine is busy.
@@ -162,35 +166,35 @@ def test_live_page_reports_blocked_plan_and_lost_keys(browser: Browser) -> None:
 
 
 def test_live_page_send_button_starts_and_stops_requests(browser: Browser) -> None:
-    browser.wait("!document.querySelector('#send').hidden")
+    browser.wait_until_truthy("!document.querySelector('#send').hidden")
     browser.click("#send")
-    browser.wait("parseInt(document.querySelector('.middle').textContent) > 20")
+    browser.wait_until_truthy("parseInt(document.querySelector('.middle').textContent) > 20")
     assert browser.text("#send") == "Stop"
     browser.resize(390, 844)
-    browser.wait(
+    browser.wait_until_truthy(
         "((button, line) => button.right < 390 && button.top > line.bottom)("
         "...['#send', '.under'].map(e => document.querySelector(e).getBoundingClientRect()))"
     )
     browser.resize(1440, 900)
-    browser.wait("document.querySelector('#send').getBoundingClientRect().left > 390")
+    browser.wait_until_truthy("document.querySelector('#send').getBoundingClientRect().left > 390")
     browser.click("#send")
-    browser.wait("document.querySelector('#send').textContent === 'Send requests'")
-    assert browser.problems == []
+    browser.wait_until_truthy("document.querySelector('#send').textContent === 'Send requests'")
+    assert browser.page_errors == []
 
 
 def test_live_page_is_usable_with_keyboard_only(browser: Browser) -> None:
     picked = select_node_with_keyboard(browser)
     browser.press("p")
-    browser.wait("document.querySelector('#tools').textContent.includes('Unfreeze')")
+    browser.wait_until_truthy("document.querySelector('#tools').textContent.includes('Unfreeze')")
     assert f"You froze node {picked}" in " ".join(latest_incident_lines(browser))
     browser.press("r")
-    browser.wait("document.querySelector('#tools').textContent.includes('Freeze')")
+    browser.wait_until_truthy("document.querySelector('#tools').textContent.includes('Freeze')")
     browser.press("/")
     for letter in "foo":
         browser.press(letter)
     assert browser.text("#found").startswith("Slot 12,182, on node")
     browser.press("Escape")
-    assert browser.problems == []
+    assert browser.page_errors == []
 
 
 def test_live_page_keeps_replica_label_color_when_selected(browser: Browser) -> None:

@@ -19,8 +19,8 @@ def test_playground_promotes_replica_of_killed_primary() -> None:
     playground = Playground(seed=7)
     playground.run(3000)
     playground.take_events()
-    assert not playground.act("kill", 1, {})
-    assert playground.act("kill", 1, {}) == "node 1 is broken already"
+    assert not playground.apply_action("kill", 1, {})
+    assert playground.apply_action("kill", 1, {}) == "node 1 is broken already"
     playground.run(6000)
     events = playground.take_events()
     assert list(dict.fromkeys(event_kinds(events))) == [
@@ -31,7 +31,7 @@ def test_playground_promotes_replica_of_killed_primary() -> None:
     loads = [event for event in events if event["what"] == "load"]
     assert loads[0]["refused"] == 4
     assert loads[-1]["refused"] == 0
-    playground.act("heal", 1, {})
+    playground.apply_action("heal", 1, {})
     playground.run(9000)
     assert event_kinds(playground.take_events())[-1] == "ready"
 
@@ -41,7 +41,7 @@ def test_playground_promotes_replica_of_killed_primary() -> None:
 )
 def test_playground_detects_only_crashes_before_node_timeout(fault: str, refuses: bool) -> None:
     playground = Playground(seed=7)
-    playground.act(fault, 1, {})
+    playground.apply_action(fault, 1, {})
     playground.run(3000)
     first = next(event for event in playground.take_events() if event["what"] == "suspected")
     assert first.get("refuses", False) == refuses
@@ -60,10 +60,10 @@ def test_deep_copy_of_playground_produces_same_events() -> None:
     playground.run(1000)
     twin = copy.deepcopy(playground)
     for each in (playground, twin):
-        each.act("isolate", 2, {})
+        each.apply_action("isolate", 2, {})
         each.run(5000)
-        each.act("heal", 2, {})
-        each.act("move", 3, {"to": 1, "count": 500})
+        each.apply_action("heal", 2, {})
+        each.apply_action("move", 3, {"to": 1, "count": 500})
         each.run(8000)
     events = playground.take_events()
     assert events == twin.take_events()

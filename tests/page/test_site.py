@@ -10,7 +10,7 @@ import pytest
 from clustrio.tools.dev.browser import CHROMIUM, Browser, serve_directory
 from clustrio.tools.dev.docs.__main__ import build_pages
 from clustrio.tools.dev.docs.check import check_in_browser, dead_links
-from clustrio.tools.dev.docs.simulator.build import PYODIDE_FILES, build
+from clustrio.tools.dev.docs.simulator.build import PYODIDE_FILES, build_static_site
 from clustrio.tools.local.errors import LocalServerError
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -36,7 +36,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     pyodide = tmp_path_factory.mktemp("pyodide")
     for name in PYODIDE_FILES:
         (pyodide / name).write_text("export const loadPyodide = () => new Promise(() => {});")
-    build(site / "simulator", pyodide)
+    build_static_site(site / "simulator", pyodide)
     (site / "bad.html").write_text(_BAD_PAGE)
     return site
 
@@ -75,17 +75,21 @@ def test_docs_animations_play_next_to_text_before_simulator_loads(site: Path) ->
 
     with serve_directory(site) as address, Browser() as browser:
         browser.open(f"{address}learn/stampede.html")
-        browser.wait(says("#lessons .question", "A popular key expires"), _PLAYBACK_TIMEOUT_S)
+        browser.wait_until_truthy(
+            says("#lessons .question", "A popular key expires"), _PLAYBACK_TIMEOUT_S
+        )
         browser.open(f"{address}learn/slots.html")
-        browser.wait("document.readyState === 'complete' && document.querySelector('.beside')")
+        browser.wait_until_truthy(
+            "document.readyState === 'complete' && document.querySelector('.beside')"
+        )
         browser.evaluate("document.querySelector('.beside').scrollIntoView({block: 'center'})")
-        browser.wait(says("#story", "moving 2,000 slots"), _PLAYBACK_TIMEOUT_S)
+        browser.wait_until_truthy(says("#story", "moving 2,000 slots"), _PLAYBACK_TIMEOUT_S)
         text, scene = browser.evaluate(
             "['.beside > :last-child', '.beside iframe']"
             ".map(each => document.querySelector(each).getBoundingClientRect().toJSON())"
         )
         assert text["right"] < scene["left"]
-        assert browser.problems == []
+        assert browser.page_errors == []
 
 
 @requires_browser
@@ -102,11 +106,13 @@ def test_docs_search_ranks_expected_guide_in_top_three(site: Path) -> None:
         for number, (query, page) in enumerate(guides.items()):
             # Load the page again, so that the results of the previous query are gone.
             browser.open(f"{address}install.html?{number}")
-            browser.wait(f"location.search === '?{number}' && document.readyState === 'complete'")
-            browser.wait(f"{dialog}?.querySelector('input')")
+            browser.wait_until_truthy(
+                f"location.search === '?{number}' && document.readyState === 'complete'"
+            )
+            browser.wait_until_truthy(f"{dialog}?.querySelector('input')")
             browser.click(".md-search__button")
-            browser.wait(f"{dialog}.activeElement?.matches('input')")
+            browser.wait_until_truthy(f"{dialog}.activeElement?.matches('input')")
             browser.type(query)
-            browser.wait(f"{dialog}.querySelector('ol a')")
+            browser.wait_until_truthy(f"{dialog}.querySelector('ol a')")
             links = f"[...{dialog}.querySelectorAll('ol a')]"
             assert page in browser.evaluate(f"{links}.map(link => link.pathname)")[:3], query

@@ -105,7 +105,7 @@ def address() -> Iterator[str]:
 def test_page_frame_takes_under_16_ms_with_40_nodes_and_1000_events_per_s(address: str) -> None:
     with Browser() as browser:
         browser.open(address)
-        browser.wait(f"document.querySelectorAll('.node').length === {_NODES}")
+        browser.wait_until_truthy(f"document.querySelectorAll('.node').length === {_NODES}")
         browser.evaluate(
             "(() => { window.painted = 0;"
             "const next = () => { window.painted += 1; requestAnimationFrame(next); }; next(); })()"
@@ -120,7 +120,7 @@ def test_page_frame_takes_under_16_ms_with_40_nodes_and_1000_events_per_s(addres
             if frame_ms < _FRAME_BUDGET_MS:
                 break
         assert frame_ms < _FRAME_BUDGET_MS
-        assert browser.problems == []
+        assert browser.page_errors == []
 
 
 def _paint_frames(browser: Browser) -> int:
@@ -144,13 +144,13 @@ def test_page_center_text_does_not_overlap_ring_of_40_nodes(address: str) -> Non
     """This must hold even if the window is resized while the page is paused."""
     with Browser() as browser:
         browser.open(address)
-        browser.wait(f"document.querySelectorAll('.node').length === {_NODES}")
+        browser.wait_until_truthy(f"document.querySelectorAll('.node').length === {_NODES}")
         _EventFeedHandler.painted_frames.put(_FRAMES_PER_S)
-        browser.wait("document.querySelector('#ring .big')")
+        browser.wait_until_truthy("document.querySelector('#ring .big')")
         browser.press(" ")
         for width in (1440, 1024, 390):
             browser.resize(width, 900)
-            browser.wait(
+            browser.wait_until_truthy(
                 """(() => {
                   const boxes = what => [...document.querySelectorAll(what)]
                     .map(element => element.getBoundingClientRect());
@@ -163,4 +163,4 @@ def test_page_center_text_does_not_overlap_ring_of_40_nodes(address: str) -> Non
                   return Math.abs(off) < 9 && !boxes('#ring .big, #ring .under').some(lies);
                 })()"""
             )
-        assert browser.problems == []
+        assert browser.page_errors == []

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from clustrio.tools.dev.browser import CHROMIUM, Browser, serve_directory
-from clustrio.tools.dev.docs.simulator.build import PYODIDE_FILES, build
+from clustrio.tools.dev.docs.simulator.build import PYODIDE_FILES, build_static_site
 from clustrio.tools.local.errors import LocalServerError
 
 from .layout import VIEWPORTS, check_layout, select_node_with_keyboard
@@ -28,7 +28,7 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         pytest.skip("there is no npm to fetch Pyodide with")
     directory = tmp_path_factory.mktemp("page")
     try:
-        build(directory)
+        build_static_site(directory)
     except LocalServerError as failure:
         pytest.skip(f"Pyodide cannot be had here: {failure}")
     with serve_directory(directory) as address:
@@ -40,7 +40,7 @@ def test_static_page_supports_replay_layouts_keyboard_and_lessons(address: str) 
     """The steps build on each other, and share a browser because loading Python is slow."""
     with Browser() as browser:
         browser.open(f"{address}#seed=7&nodes=6&replicas=1&do=kill.1@500")
-        browser.wait("document.querySelector('.tale .end')", LOADING_TIMEOUT_S)
+        browser.wait_until_truthy("document.querySelector('.tale .end')", LOADING_TIMEOUT_S)
         check_shared_link_replays_run(browser)
         for width, scheme in VIEWPORTS:
             check_layout(browser, width, scheme)
@@ -49,15 +49,19 @@ def test_static_page_supports_replay_layouts_keyboard_and_lessons(address: str) 
 
 
 def check_shared_link_replays_run(browser: Browser) -> None:
-    browser.wait("document.querySelector('#headline').textContent.includes('answered again')")
+    browser.wait_until_truthy(
+        "document.querySelector('#headline').textContent.includes('answered again')"
+    )
     assert browser.text("#advice").startswith("Node 4 took over from node 1 after 0.")
     story = browser.texts(".tale li")
     assert story[0].startswith("0 sYou killed node 1.")
     # A new action changes both the run and the link.
     browser.press("r")
-    browser.wait("document.querySelector('#story').textContent.includes('You restarted')")
+    browser.wait_until_truthy(
+        "document.querySelector('#story').textContent.includes('You restarted')"
+    )
     browser.click("#share")
-    browser.wait("location.hash.includes('heal.1@')")
+    browser.wait_until_truthy("location.hash.includes('heal.1@')")
     # After rewinding, the node is down again.
     browser.evaluate(
         "(() => { const seek = document.querySelector('#seek'); seek.value = 510;"
@@ -67,9 +71,11 @@ def check_shared_link_replays_run(browser: Browser) -> None:
     # The election takes a few hundredths of a second, but each step of it can be seen.
     for _ in range(6):
         browser.press(".")
-        browser.wait("document.querySelector('#go').getAttribute('aria-label') === 'Play'")
+        browser.wait_until_truthy(
+            "document.querySelector('#go').getAttribute('aria-label') === 'Play'"
+        )
     assert browser.text(".middle").startswith("2 of 2")
-    assert browser.problems == []
+    assert browser.page_errors == []
 
 
 def check_keyboard_only_operation(browser: Browser) -> None:
@@ -77,29 +83,33 @@ def check_keyboard_only_operation(browser: Browser) -> None:
     browser.press(" ")
     picked = select_node_with_keyboard(browser)
     browser.press("p")
-    browser.wait("document.querySelector('#tools').textContent.includes('Unfreeze')")
+    browser.wait_until_truthy("document.querySelector('#tools').textContent.includes('Unfreeze')")
     assert f"You froze node {picked}" in " ".join(browser.texts(".tale:first-of-type li"))
-    assert browser.problems == []
+    assert browser.page_errors == []
 
 
 def check_lesson_measures_on_demand(browser: Browser) -> None:
     browser.click("#learn")
     browser.click("[data-lesson='3']")
     browser.click("[data-choice='0']")
-    browser.wait("document.querySelector('#lessons .number').textContent.startsWith('6.')")
+    browser.wait_until_truthy(
+        "document.querySelector('#lessons .number').textContent.startsWith('6.')"
+    )
     # This lesson runs the node's eviction code.
     browser.click("[data-lesson='']")
     browser.click("[data-lesson='6']")
     # The previous lesson's cluster has been removed.
-    browser.wait("!document.querySelector('.tale')")
+    browser.wait_until_truthy("!document.querySelector('.tale')")
     browser.click("[data-choice='0']")
-    browser.wait("document.querySelector('#lessons .number').textContent.endsWith('%')", 200)
+    browser.wait_until_truthy(
+        "document.querySelector('#lessons .number').textContent.endsWith('%')", 200
+    )
     # The answer is drawn on the stage, and ends with the same number.
-    browser.wait(
+    browser.wait_until_truthy(
         "[...document.querySelectorAll('#crowd text')].some(text => text.textContent"
         " === document.querySelector('#lessons .number').textContent)"
     )
-    assert browser.problems == []
+    assert browser.page_errors == []
 
 
 def test_static_page_shows_reason_when_simulator_cannot_start(tmp_path: Path) -> None:
@@ -107,22 +117,28 @@ def test_static_page_shows_reason_when_simulator_cannot_start(tmp_path: Path) ->
     pyodide.mkdir()
     for name in PYODIDE_FILES:
         (pyodide / name).write_text("export const loadPyodide = () => Promise.reject('Too old');")
-    build(tmp_path / "page", pyodide)
+    build_static_site(tmp_path / "page", pyodide)
     worker = tmp_path / "page" / "worker.js"
     with serve_directory(worker.parent) as address, Browser() as browser:
         script = worker.read_bytes()
         worker.unlink()
         browser.open(address)
-        browser.wait("document.querySelector('#offline')?.textContent.includes('missing')")
+        browser.wait_until_truthy(
+            "document.querySelector('#offline')?.textContent.includes('missing')"
+        )
         worker.write_bytes(script)
         browser.open(f"{address}?again")
-        browser.wait("document.querySelector('#offline')?.textContent.includes('Too old')")
+        browser.wait_until_truthy(
+            "document.querySelector('#offline')?.textContent.includes('Too old')"
+        )
         assert browser.text("#offline") == "The simulator cannot start: Too old"
         # The browser cannot run the page from a file, but says so.
         browser.open((tmp_path / "page" / "index.html").as_uri())
-        browser.wait("document.querySelector('#headline')?.innerText.includes('a web server')")
+        browser.wait_until_truthy(
+            "document.querySelector('#headline')?.innerText.includes('a web server')"
+        )
 
 
 def test_static_page_build_names_missing_pyodide_file(tmp_path: Path) -> None:
     with pytest.raises(LocalServerError, match=r"has no pyodide\.mjs"):
-        build(tmp_path / "page", tmp_path)
+        build_static_site(tmp_path / "page", tmp_path)

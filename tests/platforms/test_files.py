@@ -15,7 +15,7 @@ from clustrio.node.errors import CommandError
 from clustrio.node.formats.manifest import ManifestError, decode_manifest_untrusted
 from clustrio.node.platforms import files
 from clustrio.node.runtime.system.config_files import DiskFiles
-from clustrio.node.runtime.system.credential_files import WatchedSecrets
+from clustrio.node.runtime.system.credential_files import WatchedClusterSecrets
 
 _CREATE_FLAGS = os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _INVALID_WINDOWS_FILE_NAMES = [
@@ -26,7 +26,7 @@ _INVALID_WINDOWS_FILE_NAMES = [
 
 class WindowsFiles(DiskFiles):
     def is_valid_file_name(self, name: str) -> bool:
-        return files.is_windows_file_name(name)
+        return files.is_valid_windows_file_name(name)
 
 
 def test_file_io_preserves_binary_data_and_line_endings(tmp_path: Path) -> None:
@@ -124,7 +124,7 @@ def test_read_text_decodes_utf8_and_normalizes_line_endings(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("name", ["", "dump.rdb", ".hidden", "console.rdb", "com10", "a b.nul"])
 def test_ordinary_file_names_are_valid_on_windows(name: str) -> None:
-    assert files.is_windows_file_name(name)
+    assert files.is_valid_windows_file_name(name)
 
 
 @pytest.mark.parametrize("name", _INVALID_WINDOWS_FILE_NAMES)
@@ -144,7 +144,7 @@ def test_config_rejects_reserved_windows_file_names(name: str) -> None:
 def test_aof_manifest_rejects_reserved_windows_file_names(name: str) -> None:
     line = f"file '{name}' seq 1 type h\n".encode()
     with pytest.raises(ManifestError, match="can't be a path"):
-        decode_manifest_untrusted("appendonly.aof", line, files.is_windows_file_name)
+        decode_manifest_untrusted("appendonly.aof", line, files.is_valid_windows_file_name)
 
 
 def test_config_paths_may_contain_backslashes() -> None:
@@ -194,8 +194,8 @@ def test_config_and_secret_files_may_be_utf8_or_utf16_with_bom(
     assert [*parse_users_untrusted(encoded("user app on"), b"", all_channels_by_default=False)] == [
         b"app"
     ]
-    config.put(Config.cluster_secret_file, str(tmp_path / "secret"))
-    assert WatchedSecrets(config).read() == ("s" * 32,)
+    config.set_without_hooks(Config.cluster_secret_file, str(tmp_path / "secret"))
+    assert WatchedClusterSecrets(config).read() == ("s" * 32,)
 
 
 def test_binary_password_is_not_mistaken_for_utf16() -> None:

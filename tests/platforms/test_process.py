@@ -26,9 +26,9 @@ def test_resident_bytes_reports_current_usage_not_peak() -> None:
 def test_memory_gauge_tracks_allocations() -> None:
     process.release_free_memory()
     with closing(process.MemoryGauge()) as gauge:
-        before = gauge.read_bytes()
+        before = gauge.measure_used_bytes()
         block = bytes([1]) * (64 * _MB)
-        assert gauge.read_bytes() > before + len(block) // 2
+        assert gauge.measure_used_bytes() > before + len(block) // 2
 
 
 def test_cpu_use_system_name_and_boot_id_are_available() -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from clustrio.node.platforms import children, shell
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.sentinel import SENTINEL
+from clustrio.tools.local.sentinel import SENTINEL_COMMAND
 
 from ..support.waiting import wait_for
 
@@ -72,7 +72,7 @@ def test_sentinel_notification_script_is_safe_from_shell_injection(tmp_path: Pat
             f"sentinel notification-script {name} '{script}'\n",
             encoding="utf-8",
         )
-        args = [*SENTINEL, "sentinel.conf", "--sentinel"]
+        args = [*SENTINEL_COMMAND, "sentinel.conf", "--sentinel"]
         stack.callback(stack.enter_context(children.start(args, directory=tmp_path)).kill)
         hacked = tmp_path / "hacked"
         wait_for(lambda: hacked.exists() or (output.exists() and b"\n" in output.read_bytes()))

@@ -77,7 +77,7 @@ async def test_tcp_connect_succeeds_while_listening_and_is_refused_afterward() -
 
 def test_diverted_socket_sends_to_new_peer() -> None:
     ours, client = sockets.open_pair()
-    original, peer = sockets.divert_to_local_peer(ours)
+    original, peer = sockets.rebind_to_socket_pair(ours)
     with ours, client, original, peer:
         client.send(b"request")
         assert original.recv(10) == b"request"
@@ -102,7 +102,7 @@ async def test_child_process_inherits_passed_sockets() -> None:
     ours, theirs = sockets.open_pair()
     with ours, theirs:
         ours.send(b"hello")
-        child = await sockets.start_child([sys.executable, "-c", script], [theirs])
+        child = await sockets.start_child_with_sockets([sys.executable, "-c", script], [theirs])
         assert isinstance(child.stdout, trio.abc.ReceiveStream)
         async with child.stdout as output:
             assert b"".join([each async for each in output]).strip() == b"hello"

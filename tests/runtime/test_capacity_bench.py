@@ -18,9 +18,12 @@ def test_capacity_benchmark_detects_wrong_values() -> None:
     strings, hashes, documents = (
         KeySeries(SampleSet("", "key:", kind), values) for kind in ("string", "hash", "document")
     )
-    assert [strings.is_correct(3, each) for each in values] == [False, True]
-    assert [hashes.is_correct(3, [b"a", each]) for each in (b"1", b"2")] == [False, True]
-    assert [documents.is_correct(3, b'{"a":"%d"}' % each) for each in (1, 2)] == [False, True]
+    assert [strings.is_expected_reply(3, each) for each in values] == [False, True]
+    assert [hashes.is_expected_reply(3, [b"a", each]) for each in (b"1", b"2")] == [False, True]
+    assert [documents.is_expected_reply(3, b'{"a":"%d"}' % each) for each in (1, 2)] == [
+        False,
+        True,
+    ]
 
 
 @pytest.mark.slow

@@ -154,7 +154,10 @@ def _build_request_templates() -> dict[str, str]:
     load_families()
     generated = {
         spec.full_name: " ".join(
-            (*spec.full_name.split("|"), *_required_arg_templates(parse_arguments(spec.args)))
+            (
+                *spec.full_name.split("|"),
+                *_required_arg_templates(parse_arguments(spec.args_syntax)),
+            )
         )
         for spec in walk_specs(declared_commands())
         if Flag.DENYOOM in spec.flags
@@ -217,7 +220,7 @@ def test_used_memory_tracks_resident_memory_for_each_allocating_command(name: st
                     each for number in numbers for each in _expand_template(template, number)
                 ]
                 last_reply = client.pipeline(requests)[-1]
-                assert last_reply.kind != b"-", f"{name} needs a valid example: {last_reply}"
+                assert last_reply.type_byte != b"-", f"{name} needs a valid example: {last_reply}"
                 if anonymous_memory_bytes(server.pid) - resident_bytes > _STOP_AFTER_GROWTH_BYTES:
                     break
             return anonymous_memory_bytes(server.pid) - resident_bytes, _used_bytes(

@@ -36,7 +36,9 @@ def test_disk_replace_calls_claim_callback_before_rename(tmp_path: Path) -> None
     path = tmp_path / "file"
     path.write_bytes(b"old")
     seen: list[bytes] = []
-    descriptor = Disk().replace(str(path), b"new", claim=lambda _: seen.append(path.read_bytes()))
+    descriptor = Disk().replace_atomically(
+        str(path), b"new", claim=lambda _: seen.append(path.read_bytes())
+    )
     assert seen == [b"old"]
     assert os.fstat(descriptor).st_ino == path.stat().st_ino
     os.close(descriptor)
@@ -51,7 +53,7 @@ def test_failed_disk_replace_leaves_old_file_intact(fault: str, tmp_path: Path) 
         disk = FaultyDisk(at, fault)
         before = len(codes)
         try:
-            os.close(disk.replace(str(path), b"newer"))
+            os.close(disk.replace_atomically(str(path), b"newer"))
         except OSError as failure:
             codes.append(failure.errno)
         is_old = path.read_bytes() == b"old"

@@ -38,7 +38,7 @@ def test_failover_benchmark_row_shows_median_and_worst_time() -> None:
 
 def test_failover_benchmark_covers_redis_and_clustrio_with_each_fault() -> None:
     found = trial_configs([500], stop_timeout_ms=700)
-    assert [(one.name, one.shape, one.fault, one.timeout_ms) for one in found] == [
+    assert [(one.name, one.shape, one.fault, one.node_timeout_ms) for one in found] == [
         *((name, "3+0", FAULT_KILL, 500) for name in SERVERS),
         *((name, "3+3", FAULT_KILL, 500) for name in SERVERS),
         *((name, "3+3", FAULT_SIGSTOP, 700) for name in SERVERS),
@@ -62,7 +62,7 @@ def test_failover_benchmark_trial_measures_every_event(setting: TrialConfig) -> 
     run_trials([setting], repeats=1, deadline_s=float("inf"))
     (row,) = json.loads(as_json([setting]))
     medians = {name: stats["median"] for name, stats in row["seconds"].items()}
-    assert set(medians) == set(setting.events)
+    assert set(medians) == set(setting.expected_events)
     assert all(0.25 < median < 60 for median in medians.values())
     # A node is always suspected before it is marked as failed.
     assert medians[EVENT_PFAIL] <= min(medians.values())

@@ -16,4 +16,4 @@ def test_instruction_benchmark_flags_growth_over_10_percent_and_new_workloads() 
 
 def test_every_workload_has_recorded_instruction_count() -> None:
     counts = json.loads(instructions.BASELINE_PATH.read_text("utf-8"))["counts"]
-    assert sorted(counts) == sorted(name for name, _ in instructions.measurements())
+    assert sorted(counts) == sorted(name for name, _ in instructions.workload_counting_functions())

@@ -62,13 +62,13 @@ def _send_pipelined(server: ServerProcess, requests: Iterator[Request]) -> None:
             for request in batch:
                 client.send(*request)
             for _ in batch:
-                assert (reply := client.read()).kind != b"-", reply
+                assert (reply := client.read()).type_byte != b"-", reply
 
 
 def _call(server: ServerProcess, *args: str | int | bytes) -> Any:
     with client_of(server) as client:
         reply = client.call(*args)
-    assert reply.kind != b"-", reply
+    assert reply.type_byte != b"-", reply
     return reply.value
 
 

@@ -55,7 +55,7 @@ class Recipe:
     snapshot_factor: float = 1.15
     commands_factor: float = 1.15
     #: Types that are slow to fill use this fraction of the size.
-    share: float = 1
+    size_fraction: float = 1
 
 
 def _random_slice(number: int, size: int) -> bytes:
@@ -117,7 +117,7 @@ def _hash_field_and_value(number: int) -> Request:
 
 def _single_command_recipe(fill: Fill, share: float = 1) -> Recipe:
     """Return the recipe for a type that an AOF without a preamble stores as a single command."""
-    return Recipe(fill, commands_factor=2.15, share=share)
+    return Recipe(fill, commands_factor=2.15, size_fraction=share)
 
 
 def _preallocated_recipe(request: Callable[[int], Request]) -> Recipe:
@@ -154,7 +154,7 @@ _RECIPES: Final = {
     "TSDB-TYPE": _single_command_recipe(_fill_time_series, share=1 / 16),
     "TDIS-TYPE": _single_command_recipe(_fill_tdigest, share=1 / 16),
     # A document is parsed to validate it, and tiny objects are the worst case.
-    "ReJSON-RL": Recipe(_fill_json, snapshot_factor=50, commands_factor=50, share=1 / 32),
+    "ReJSON-RL": Recipe(_fill_json, snapshot_factor=50, commands_factor=50, size_fraction=1 / 32),
 }
 
 
@@ -252,7 +252,7 @@ def _check_loading(recipe: Recipe, size_bytes: int, requests: Iterator[Request])
 def test_one_large_key_loads_within_memory_limit(name: str, size_bytes: int) -> None:
     assert name in _RECIPES, f"add a recipe for the type {name}"
     recipe = _RECIPES[name]
-    _check_loading(recipe, size_bytes, recipe.fill(int(size_bytes * recipe.share)))
+    _check_loading(recipe, size_bytes, recipe.fill(int(size_bytes * recipe.size_fraction)))
 
 
 def test_many_small_keys_load_within_memory_limit(size_bytes: int) -> None:

@@ -9,7 +9,7 @@ from clustrio.node.core import IS_COMPILED
 from clustrio.tools.dev.workloads.memory import overruns
 from clustrio.tools.dev.workloads.memory.trial import (
     MB,
-    BenchmarkRow,
+    BenchmarkCase,
     BenchmarkScale,
     TrialServer,
     peak_memory_bytes,
@@ -28,8 +28,8 @@ pytestmark = [
 ]
 
 
-@pytest.mark.parametrize("row", overruns.ROWS, ids=lambda row: row.name.partition(": ")[2])
-def test_peak_resident_memory_stays_within_maxmemory_bound(row: BenchmarkRow) -> None:
+@pytest.mark.parametrize("row", overruns.BENCHMARKS, ids=lambda row: row.name.partition(": ")[2])
+def test_peak_resident_memory_stays_within_maxmemory_bound(row: BenchmarkCase) -> None:
     with TrialServer(CLUSTRIO, BenchmarkScale(limit_bytes=32 * MB)) as trial:
         (share,) = row.measure(trial)
     assert share <= 1
@@ -46,8 +46,8 @@ def test_large_write_needs_at_most_twice_its_size_in_extra_memory(requests: Sequ
         primary.configure("appendonly", "yes")
         primary.configure("auto-aof-rewrite-percentage", 0)
         replica = primary.start_another_server()
-        replica.follow(primary)
-        wait_for(lambda: replica.has_all_migrated_keys() and primary.has_finished_saving())
+        replica.replicate_from(primary)
+        wait_for(lambda: replica.has_finished_full_sync() and primary.has_finished_saving())
         for request in requests:
             primary.call(*(value if arg == "$" else arg for arg in request.split()))
         assert primary.call("WAIT", 1, 0) == 1
@@ -69,7 +69,7 @@ def test_server_far_above_maxmemory_rejects_writes_until_memory_is_freed() -> No
         with client_of(server) as replica:
             replica.send("PSYNC", "?", "-1")
             wait_for(lambda: "repl_backlog_active:1" in str(client.call("INFO", "replication")))
-        wait_for(lambda: client.call("SET", "key", bytes(MB)).kind == b"-", poll_s=0.005)
+        wait_for(lambda: client.call("SET", "key", bytes(MB)).type_byte == b"-", poll_s=0.005)
         assert "OOM" in str(client.call("SET", "key", "value"))
         wait_for(lambda: "other than data is: replication backlog." in server.log())
         client.call("CONFIG", "SET", "repl-backlog-size", "1mb")

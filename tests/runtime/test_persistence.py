@@ -51,13 +51,13 @@ def test_bgsave_and_bgrewriteaof_report_error_if_final_rename_fails(
     with start_server_in(tmp_path, "--save", "") as server, client_of(server) as client:
         client.call("DEBUG", "POPULATE", "1000")
         (tmp_path / target).mkdir(parents=True)
-        assert client.call(order).kind == b"+"
+        assert client.call(order).type_byte == b"+"
         wait_for(lambda: persistence_info(client)[in_progress] == "0")
         assert persistence_info(client)[status] == "err"
         assert "on disk: Is a directory" in server.log()
         assert not list(tmp_path.glob("temp-*"))
         (tmp_path / target).rmdir()
-        assert client.call(order).kind == b"+"
+        assert client.call(order).type_byte == b"+"
         wait_for(lambda: persistence_info(client)[in_progress] == "0")
         assert persistence_info(client)[status] == "ok"
 

@@ -80,10 +80,10 @@ def test_raw_client_preserves_resp_reply_types() -> None:
         assert client.call("LRANGE", "list", 0, -1) == array(bulk("b"), bulk("a"))
         assert client.call("INCR", "k") == error("ERR value is not an integer or out of range")
         assert client.inline(b"PING there") == bulk("there")
-        assert client.call("BLPOP", "none", "0.01").kind == b"*"
+        assert client.call("BLPOP", "none", "0.01").type_byte == b"*"
     with start_redis() as server, client_of(server, protocol=3) as client:
         kinds = {
-            name: client.call("DEBUG", "PROTOCOL", name).kind
+            name: client.call("DEBUG", "PROTOCOL", name).type_byte
             for name in ("double", "null", "map", "set", "true", "verbatim", "bignum", "attrib")
         }
         assert kinds == {
@@ -96,10 +96,10 @@ def test_raw_client_preserves_resp_reply_types() -> None:
             "bignum": b"(",
             "attrib": b"|",
         }
-        assert client.read().kind == b"$"
+        assert client.read().type_byte == b"$"
 
 
 def test_raw_client_pipeline_marks_replies_missing_after_close() -> None:
     with start_redis() as server, RawClient("127.0.0.1", server.port, timeout_s=0.2) as client:
         replies = client.pipeline([[b"PING"], [b"QUIT"], [b"PING"]])
-        assert [reply.kind for reply in replies] == [b"+", b"+", b"closed"]
+        assert [reply.type_byte for reply in replies] == [b"+", b"+", b"closed"]

@@ -12,7 +12,7 @@ from typing import Final
 import pytest
 
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
 
 from ..support.admin_commands import flush_cluster, run_admin, slot_of
@@ -42,7 +42,7 @@ def shared() -> Iterator[tuple[LocalCluster, list[int]]]:
             seed=1,
             node_timeout_ms=30_000,
             options=OPTIONS,
-            _internal=NO_RELAY,
+            _internal=NO_RELAY_OPTIONS,
         )
         links = exits.enter_context(ExitStack())
         exits.enter_context(cluster)

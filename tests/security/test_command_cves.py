@@ -24,14 +24,14 @@ _INT64_MIN = str(-(2**63))
 def test_setrange_and_sort_offsets_do_not_overflow(client: RawClient) -> None:
     client.call("RPUSH", "list", "2", "1")
     for offset in (_INT64_MAX, str(2**62), str(512 * 1024 * 1024), _INT64_MIN):
-        assert client.call("SETRANGE", "key", offset, "x").kind == b"-"
+        assert client.call("SETRANGE", "key", offset, "x").type_byte == b"-"
     for limits in (
         (_INT64_MAX, _INT64_MAX),
         (_INT64_MIN, _INT64_MAX),
         ("1", _INT64_MAX),
         (_INT64_MAX, _INT64_MIN),
     ):
-        assert client.call("SORT", "list", "LIMIT", *limits).kind == b"*"
+        assert client.call("SORT", "list", "LIMIT", *limits).type_byte == b"*"
     assert client.call("EXISTS", "key") == integer(0)
 
 
@@ -43,16 +43,16 @@ def test_pathological_glob_patterns_do_not_hang_server(
     patterns = ["*a" * 2_000 + "b", "a*" * 50 + "b", "*" * 10_000 + "b", "[a" * 1_000, "?*" * 3_000]
     client.call("SET", key, "value")
     for pattern in patterns:
-        assert client.call("KEYS", pattern).kind == b"*"
-        assert client.call("SCAN", "0", "MATCH", pattern, "COUNT", "10").kind == b"*"
-        assert client.call("CONFIG", "GET", pattern).kind == b"*"
+        assert client.call("KEYS", pattern).type_byte == b"*"
+        assert client.call("SCAN", "0", "MATCH", pattern, "COUNT", "10").type_byte == b"*"
+        assert client.call("CONFIG", "GET", pattern).type_byte == b"*"
         with client_of(node.server) as listener:
-            assert listener.call("PSUBSCRIBE", pattern).kind == b"*"
-            assert client.call("PUBLISH", key, "x").kind == b":"
+            assert listener.call("PSUBSCRIBE", pattern).type_byte == b"*"
+            assert client.call("PUBLISH", key, "x").type_byte == b":"
         client.call("ACL", "SETUSER", "nobody", "reset", "on", "nopass", "+@all", f"~{pattern}")
         with client_of(node.server) as restricted_client:
             restricted_client.call("AUTH", "nobody", "x")
-            assert restricted_client.call("GET", key).kind in (b"$", b"-")
+            assert restricted_client.call("GET", key).type_byte in (b"$", b"-")
     client.call("ACL", "DELUSER", "nobody")
 
 
@@ -71,7 +71,7 @@ def test_random_and_pop_commands_survive_extreme_counts(client: RawClient) -> No
             ("ZPOPMIN", "zset", count),
             ("LPOP", "list", count),
         ):
-            assert client.call(*request).kind in (b"-", b"*", b"$"), request
+            assert client.call(*request).type_byte in (b"-", b"*", b"$"), request
     reply = client.call("HRANDFIELD", "hash", _INT64_MIN, "WITHVALUES")
     assert reply.text.startswith(b"ERR value is out of range")
 
@@ -86,12 +86,12 @@ def test_msetnx_with_duplicate_key_stores_last_value(client: RawClient) -> None:
 @covers_cves("2023-28856")
 def test_hincrbyfloat_rejects_invalid_increments_and_keeps_hash_readable(client: RawClient) -> None:
     for increment in ("inf", "-inf", "nan", "1e99999", "x", " 1", "0x1p99999"):
-        assert client.call("HINCRBYFLOAT", "hash", "new", increment).kind == b"-", increment
+        assert client.call("HINCRBYFLOAT", "hash", "new", increment).type_byte == b"-", increment
     assert client.call("HEXISTS", "hash", "new") == integer(0)
     client.call("HSET", "hash", "large", "1e308")
     client.call("HINCRBYFLOAT", "hash", "large", "1e308")
-    assert client.call("HGET", "hash", "large").kind == b"$"
-    assert client.call("HINCRBYFLOAT", "hash", "large", "1").kind in (b"$", b"-")
+    assert client.call("HGET", "hash", "large").type_byte == b"$"
+    assert client.call("HINCRBYFLOAT", "hash", "large", "1").type_byte in (b"$", b"-")
 
 
 @covers_cves("2024-31227", "2024-51741")
@@ -101,10 +101,10 @@ def test_hincrbyfloat_rejects_invalid_increments_and_keeps_hash_readable(client:
 )
 def test_acl_setuser_survives_malformed_selectors(client: RawClient, rule: str) -> None:
     for args in ((rule,), (rule, rule), ("on", rule, "+get"), (rule, "~a)")):
-        assert client.call("ACL", "SETUSER", "odd", *args).kind in (b"+", b"-")
+        assert client.call("ACL", "SETUSER", "odd", *args).type_byte in (b"+", b"-")
         client.call("ACL", "DRYRUN", "odd", "GET", "a")
-        assert client.call("ACL", "GETUSER", "odd").kind in (b"*", b"$")
-        assert client.call("ACL", "LIST").kind == b"*"
+        assert client.call("ACL", "GETUSER", "odd").type_byte in (b"*", b"$")
+        assert client.call("ACL", "LIST").type_byte == b"*"
     client.call("ACL", "DELUSER", "odd")
 
 
@@ -119,9 +119,9 @@ def test_hyperloglog_commands_survive_corrupt_values(client: RawClient, seed: in
             body = b"\x7f\xff" * random.randrange(1, 60) + body
         client.call("SET", "damaged", header + body)
         client.call("PFADD", "damaged", "x", "y")
-        assert client.call("PFCOUNT", "damaged", "sound").kind in (b":", b"-")
-        assert client.call("PFMERGE", "merged", "damaged", "sound").kind in (b"+", b"-")
-        assert client.call("PFCOUNT", "merged").kind in (b":", b"-")
+        assert client.call("PFCOUNT", "damaged", "sound").type_byte in (b":", b"-")
+        assert client.call("PFMERGE", "merged", "damaged", "sound").type_byte in (b"+", b"-")
+        assert client.call("PFCOUNT", "merged").type_byte in (b":", b"-")
     # Each pair of bytes encodes a run that covers all the registers.
     for count in (2, 3, 60):
         client.call("SET", "damaged", header + b"\x7f\xff" * count)
@@ -140,7 +140,7 @@ def test_stream_commands_survive_50000_ids_in_one_request(client: RawClient) -> 
     )
     client.call("XACKDEL", "stream", "group", "KEEPREF", "IDS", str(len(ids)), *ids)
     client.call("XDELEX", "stream", "KEEPREF", "IDS", _INT64_MAX, *ids)
-    assert client.call("XDEL", "stream", *ids).kind == b":"
+    assert client.call("XDEL", "stream", *ids).type_byte == b":"
 
 
 @covers_cves("2026-25243")
@@ -169,9 +169,9 @@ def test_restore_survives_corrupt_payloads(
             del corrupt[random.randrange(1, len(corrupt) - 2) : -2]
         with_checksum = bytes(corrupt) + checksum(bytes(corrupt)).to_bytes(8, "little")
         if client.call("RESTORE", "new", "0", with_checksum, "REPLACE") == simple("OK"):
-            assert client.call("TYPE", "new").kind == b"+"
-            assert client.call("DUMP", "new").kind == b"$"
-            assert client.call("DEBUG", "DIGEST-VALUE", "new").kind == b"*"
+            assert client.call("TYPE", "new").type_byte == b"+"
+            assert client.call("DUMP", "new").type_byte == b"$"
+            assert client.call("DEBUG", "DIGEST-VALUE", "new").type_byte == b"*"
 
 
 @covers_cves("2026-63639")
@@ -189,7 +189,7 @@ def test_restore_rejects_pending_entry_shared_by_two_consumers(client: RawClient
     head, _, tail = payload.rpartition(second)
     forged = head + first + tail
     reply = client.call("RESTORE", "new", "0", forged + checksum(forged).to_bytes(8, "little"))
-    assert reply.kind == b"-"
+    assert reply.type_byte == b"-"
     assert client.call("EXISTS", "new") == integer(0)
 
 
@@ -211,7 +211,7 @@ def test_node_survives_client_eviction_while_unblocking_blpop(
         evicted = _evicted_clients(client)
         assert client.call("CONFIG", "SET", "maxmemory-clients", "4mb") == simple("OK")
         for number in range(40):
-            assert client.call("RPUSH", "queue", "v" * 300_000, str(number)).kind == b":"
+            assert client.call("RPUSH", "queue", "v" * 300_000, str(number)).type_byte == b":"
         wait_for(lambda: _evicted_clients(client) > evicted)
         node.check()
     finally:

@@ -11,7 +11,7 @@ import pytest
 
 from clustrio.node.config import Config, ConfigFileError
 from clustrio.tools.admin.failures import ReplyError
-from clustrio.tools.admin.screen import Screen, colorize_cell
+from clustrio.tools.admin.screen import CommandOutput, colorize_cell
 from clustrio.tools.cache.entries import compress_payload, decompress_untrusted
 from clustrio.tools.cache.servers import parse_url
 from clustrio.tools.common import web
@@ -64,7 +64,7 @@ def test_web_page_token_is_not_passed_on_browser_command_line(
 def test_admin_output_escapes_terminal_control_sequences(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    screen, hostile = Screen(is_json=False), "ERR \x1b]0;title\x07\x1b[8m\x9b2J\rfine"
+    screen, hostile = CommandOutput(is_json=False), "ERR \x1b]0;title\x07\x1b[8m\x9b2J\rfine"
     screen.print_result(hostile)
     screen.print_progress(hostile)
     screen.show_waiting(hostile)
@@ -79,7 +79,7 @@ def test_info_hotkeys_shows_only_keys_allowed_by_acl() -> None:
     node = MemoryNode()
     for key in (b"session:1", b"public:1") * 3:
         node.session.context.request_stats.hot_keys.sample(
-            encode_command([b"GET", key]), node.machine.gate.find
+            encode_command([b"GET", key]), node.machine.gate.find_command
         )
     assert b"session:1" in node.call("INFO", "hotkeys")
     node.call("ACL", "SETUSER", "monitor", "on", "nopass", "+info", "~public:*")
@@ -96,7 +96,7 @@ def test_json_replies_stop_at_client_output_buffer_limit(command: str) -> None:
     path = "$[{}][{}]".format(",".join(["'a'"] * 17), ",".join("*" * 17))
     tracemalloc.start()
     try:
-        reply = node.receive([*command.split(), path])
+        reply = node.send_undecoded([*command.split(), path])
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()

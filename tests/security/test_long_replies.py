@@ -44,7 +44,7 @@ def test_output_buffer_limit_bounds_memory_of_huge_unread_replies(
 ) -> None:
     text = "x" * _MEGABYTE
     for command in ("SET long", "HSET hash f", "SADD set", "XADD stream * f"):
-        assert client.call(*command.split(), text).kind != b"-"
+        assert client.call(*command.split(), text).type_byte != b"-"
     client.call("RPUSH", "list", "g")
     before = _peak_bytes(node)
     setting = "client-output-buffer-limit"

@@ -79,7 +79,7 @@ def test_long_file_names_do_not_crash_dump_tool_or_server(tmp_path: Path) -> Non
         for directive in ("dbfilename", "dir", "appenddirname", "aclfile"):
             client.call("CONFIG", "SET", directive, "x" * 10_000)
         client.call("CONFIG", "SET", "dbfilename", "x" * 200)
-        assert client.call("SAVE").kind in (b"+", b"-")
+        assert client.call("SAVE").type_byte in (b"+", b"-")
         assert client.call("PING") == simple("PONG")
 
 

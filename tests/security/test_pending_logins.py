@@ -43,19 +43,19 @@ class ClientPortHarness:
     def send(self, client: SocketPairClient, data: bytes) -> None:
         client.socket.sendall(data)
         while events := self.plane.poller.poll(0):
-            self.plane.serve(events)
+            self.plane.run_one_pass(events)
 
     def run_turns(self) -> None:
         """Serve the clients that are waiting for their turn, until they have no more input."""
-        while self.node.machine.chores.awake:
+        while self.node.machine.chores.awake_chores:
             self.node.machine.chores.run_next()
-            self.plane.serve(self.plane.poller.poll(0))
+            self.plane.run_one_pass(self.plane.poller.poll(0))
 
     def advance(self, milliseconds: int) -> None:
         self.node.advance(milliseconds)
         self.node.clock.monotonic_ms += milliseconds
         self.node.tick()
-        self.plane.flush_awake()
+        self.plane.flush_woken_clients()
 
 
 @pytest.fixture
@@ -113,7 +113,7 @@ def test_pool_can_open_all_connections_before_authenticating(
     port: ClientPortHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pending_logins, "LOGIN_BUFFER_BUDGET_BYTES", 40_000)
-    monkeypatch.setattr(pending_logins, "_EVICTION_TARGET_BYTES", 30_000)
+    monkeypatch.setattr(pending_logins, "_BUFFER_BYTES_AFTER_EVICTION", 30_000)
     pool = [port.connect() for _ in range(50)]
     assert not _is_connected(port.connect(_PARTIAL_REQUEST[:60_000]))
     assert all(map(_is_connected, pool))
@@ -158,7 +158,7 @@ def test_new_and_authenticated_clients_are_served_before_junk_senders(
     chores.run_next()
     assert newcomer.read_available() == b"+OK\r\n" + b"".join(b":%d\r\n" % n for n in range(1, 101))
     assert junk[0].read_available() == b""
-    port.plane.close(junk.pop().session.transport)
+    port.plane.close_connection(junk.pop().session.transport)
     port.run_turns()
     assert all(b"-ERR unknown command" in each.read_available() for each in junk)
 
@@ -184,7 +184,7 @@ def test_client_can_authenticate_while_script_is_busy(
     busy, operator = port.connect(b"AUTH secret\r\n"), port.connect(b"")
     monkeypatch.setattr(login_queue, "_CPU_ALLOWANCE_NS", 0)
     operator.socket.sendall(b"AUTH secret\r\n")
-    port.plane.serve_while_busy(busy.session)
+    port.plane.serve_during_long_command(busy.session)
     assert operator.read_available() == b"+OK\r\n"
 
 
@@ -212,9 +212,9 @@ def test_idle_connections_do_not_lock_out_clients_at_maxclients(
         idle.call("PING")
         wait_for(lambda: authenticated.call("CLIENT", "LIST").text.count(b"\n") == 2)
         authenticated.call("CONFIG", "SET", "maxclients", 2)
-        monkeypatch.setattr(pending_logins, "REPLACEABLE_AFTER_MS", 600_000)
+        monkeypatch.setattr(pending_logins, "UNAUTHENTICATED_GRACE_MS", 600_000)
         assert connect().read().text == b"ERR max number of clients reached"
-        monkeypatch.setattr(pending_logins, "REPLACEABLE_AFTER_MS", 0)
+        monkeypatch.setattr(pending_logins, "UNAUTHENTICATED_GRACE_MS", 0)
         assert connect().call("AUTH", "secret") == simple("OK")
         assert idle.read_to_end() == b""
         assert connect().read().text == b"ERR max number of clients reached"

@@ -146,10 +146,10 @@ def test_script_cannot_modify_lua_environment_of_later_scripts(
     ids=range(14),
 )
 def test_pathological_lua_source_is_rejected_or_harmless(client: RawClient, text: str) -> None:
-    assert client.call("SCRIPT", "LOAD", text).kind in (b"-", b"$")
-    assert client.call("EVAL", text, "0").kind in (b"-", b"$", b":", b"*")
+    assert client.call("SCRIPT", "LOAD", text).type_byte in (b"-", b"$")
+    assert client.call("EVAL", text, "0").type_byte in (b"-", b"$", b":", b"*")
     code = f"#!lua name=lib\n{text}"
-    assert client.call("FUNCTION", "LOAD", code).kind == b"-"
+    assert client.call("FUNCTION", "LOAD", code).type_byte == b"-"
 
 
 @covers_cves("2025-49844")
@@ -166,9 +166,9 @@ def test_lua_bytecode_is_rejected(client: RawClient, script: str) -> None:
     assert isinstance(compiled, bytes)
     assert compiled.startswith(b"\x1bLua")
     for request in (("EVAL", script, "0", compiled), ("EVAL", compiled, "0")):
-        assert client.call(*request).kind == b"-"
-    assert client.call("SCRIPT", "LOAD", compiled).kind == b"-"
-    assert client.call("FUNCTION", "LOAD", b"#!lua name=lib\n" + compiled).kind == b"-"
+        assert client.call(*request).type_byte == b"-"
+    assert client.call("SCRIPT", "LOAD", compiled).type_byte == b"-"
+    assert client.call("FUNCTION", "LOAD", b"#!lua name=lib\n" + compiled).type_byte == b"-"
 
 
 @covers_cves("2022-24834", "2025-46817")
@@ -184,7 +184,7 @@ def test_lua_bytecode_is_rejected(client: RawClient, script: str) -> None:
 )
 def test_script_that_exceeds_memory_limit_fails(client: RawClient, script: str) -> None:
     reply = client.call("EVAL", script, "0")
-    assert reply.kind == b"-"
+    assert reply.type_byte == b"-"
     assert b"not enough memory" in reply.text or b"too large" in reply.text
     assert client.call("EVAL", "collectgarbage() return 1", "0") == integer(1)
 
@@ -245,7 +245,7 @@ def test_lua_garbage_collection_between_loadstring_calls_is_safe(client: RawClie
 )
 def test_lua_libraries_survive_extreme_arguments(client: RawClient, script: str) -> None:
     reply = client.call("EVAL", script, "0")
-    assert reply.kind in (b"-", b"$", b":", b"*")
+    assert reply.type_byte in (b"-", b"$", b":", b"*")
     assert b"internal error" not in repr(reply).encode()
     assert client.call("EVAL", "return 1", "0") == integer(1)
 
@@ -311,7 +311,7 @@ def test_newlines_in_script_results_cannot_inject_extra_replies(
 )
 def test_scripts_cannot_access_python_objects(client: RawClient, script: str) -> None:
     reply = client.call("EVAL", script, "0")
-    assert reply.kind == b"-" or reply.value is None, reply
+    assert reply.type_byte == b"-" or reply.value is None, reply
     shown = repr(reply)
     assert "Traceback" not in shown
     assert "object at" not in shown

@@ -64,7 +64,7 @@ def test_eval_rejects_arguments_and_replies_above_lua_memory_limit(
 ) -> None:
     reply = client.call("EVAL", "return #ARGV[1]", "0", "x" * (300 * _MEGABYTE))
     assert reply.text.startswith(_OUT_OF_MEMORY_ERROR)
-    assert client.call("SETRANGE", "large", 300 * _MEGABYTE, "x").kind == b":"
+    assert client.call("SETRANGE", "large", 300 * _MEGABYTE, "x").type_byte == b":"
     reply = client.call("EVAL", "return redis.call('GET', 'large')", "0")
     assert reply.text.startswith(_OUT_OF_MEMORY_ERROR)
     # An argument of half that size fits repeatedly, because it is freed after each call.
@@ -90,7 +90,7 @@ def test_function_library_that_exhausts_memory_does_not_affect_eval(
     assert client.call("FUNCTION", "LOAD", code) == bulk("modest")
     assert client.call("FCALL", "modest", "0") == integer(1)
     code = "#!lua name=greedy\nlocal t = {} for i = 1, 1e9 do t[i] = {i} end"
-    assert client.call("FUNCTION", "LOAD", code).kind == b"-"
+    assert client.call("FUNCTION", "LOAD", code).type_byte == b"-"
     assert client.call("FCALL", "modest", "0") == integer(1)
     assert client.call("FUNCTION", "FLUSH") == simple("OK")
     node.reset_memory_baseline()

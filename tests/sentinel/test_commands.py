@@ -28,10 +28,10 @@ class Client:
         self.node.machine.parts.add(Sentinel(core, lambda: 0, self._apply_outputs))
 
     def _apply_outputs(self, outputs: Outputs) -> bool:
-        return self.can_save or outputs.save is None
+        return self.can_save or outputs.config_lines_to_save is None
 
     def call(self, line: str) -> bytes:
-        return self.node.receive(line.split())
+        return self.node.send_undecoded(line.split())
 
 
 @pytest.fixture

@@ -39,8 +39,8 @@ def test_redis_sentinel_config_file_survives_parse_and_rewrite() -> None:
     assert (config.port, state.my_id, state.current_epoch) == (26380, SENTINEL_ID, 8)
     assert (primary.down_after, primary.auth_pass) == (5000, 'a "secret"')
     assert (primary.config_epoch, primary.leader_epoch) == (7, 8)
-    assert (list(primary.replicas), list(primary.peers)) == (["10.0.0.2:6379"], [PEER_ID])
-    assert primary.command("CONFIG") == "guarded"
+    assert (list(primary.replicas), list(primary.peer_sentinels)) == (["10.0.0.2:6379"], [PEER_ID])
+    assert primary.renamed_command("CONFIG") == "guarded"
     again = config.rewrite(REDIS_SENTINEL_CONFIG, None, config_lines(state)).replace(
         " config ", " CONFIG "
     )

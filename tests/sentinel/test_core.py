@@ -62,8 +62,8 @@ def test_sentinel_selects_healthy_replica_by_priority_offset_and_run_id(
         address = Address("127.0.0.1", 7001 + number)
         replica = add_replica(turn.state, primary, address, turn.now)
         assert replica is not None
-        replica.link.command_opened_at = replica.info_at = turn.now
-        replica.priority, replica.offset = priority, offset
+        replica.link.command_opened_at = replica.info_received_at = turn.now
+        replica.priority, replica.replication_offset = priority, offset
         for name, value in overrides.items():
             setattr(replica, name, value)
     best = select_best_replica(turn, primary)
@@ -74,19 +74,19 @@ def test_sentinel_votes_once_per_epoch() -> None:
     turn, primary = new_turn()
     vote(turn, primary, 5, OTHER_ID)
     vote(turn, primary, 5, THIRD_ID)
-    assert (primary.leader, primary.leader_epoch, turn.must_save) == (OTHER_ID, 5, True)
+    assert (primary.voted_leader_id, primary.leader_epoch, turn.must_save) == (OTHER_ID, 5, True)
     vote(turn, primary, 4, THIRD_ID)
-    assert primary.leader == OTHER_ID
+    assert primary.voted_leader_id == OTHER_ID
     vote(turn, primary, 6, THIRD_ID)
-    assert (primary.leader, primary.leader_epoch) == (THIRD_ID, 6)
+    assert (primary.voted_leader_id, primary.leader_epoch) == (THIRD_ID, 6)
 
 
 def test_sentinel_leader_needs_both_majority_and_quorum() -> None:
     turn, primary = new_turn()
     vote(turn, primary, 1, MY_ID)
     assert election_winner(turn, primary, 1) is None
-    peer = primary.peers[OTHER_ID]
-    peer.vote, peer.vote_epoch = MY_ID, 1
+    peer = primary.peer_sentinels[OTHER_ID]
+    peer.voted_leader_id, peer.vote_epoch = MY_ID, 1
     assert election_winner(turn, primary, 1) == MY_ID
     primary.quorum = 3
     assert election_winner(turn, primary, 1) is None
@@ -115,17 +115,17 @@ def test_sentinel_ignores_invalid_hello_message(text: str) -> None:
     turn, primary = new_turn()
     core = SentinelCore(turn.state, random.Random(1), turn.now)
     outputs = core.step(HelloReceived(text), turn.now)
-    assert outputs.save is None
-    assert (len(primary.peers), turn.state.current_epoch) == (2, 0)
+    assert outputs.config_lines_to_save is None
+    assert (len(primary.peer_sentinels), turn.state.current_epoch) == (2, 0)
 
 
 def test_hello_from_unknown_sentinel_adds_and_saves_peer() -> None:
     turn, primary = new_turn()
     core = SentinelCore(turn.state, random.Random(1), turn.now)
     outputs = core.step(HelloReceived(VALID_HELLO), turn.now)
-    assert outputs.save is not None
-    assert f"sentinel known-sentinel shop 10.0.0.9 26379 {'d' * 40}" in outputs.save
-    assert (len(primary.peers), turn.state.current_epoch) == (3, 7)
+    assert outputs.config_lines_to_save is not None
+    assert f"sentinel known-sentinel shop 10.0.0.9 26379 {'d' * 40}" in outputs.config_lines_to_save
+    assert (len(primary.peer_sentinels), turn.state.current_epoch) == (3, 7)
 
 
 def test_notification_script_is_retried_after_exit_code_1_but_not_2() -> None:
@@ -134,21 +134,23 @@ def test_notification_script_is_retried_after_exit_code_1_but_not_2() -> None:
     core = SentinelCore(state, random.Random(1), turn.now)
     primary.notification_script = "/bin/notify"
     core.step(HelloReceived(VALID_HELLO.replace("7000,0", "7001,7")), turn.now)
-    first = state.scripts[0]
-    assert first.words[:2] == ("/bin/notify", "+new-epoch")
+    first = state.script_jobs[0]
+    assert first.args[:2] == ("/bin/notify", "+new-epoch")
     outputs = core.tick(turn.now)
-    assert [order.words for order in outputs.scripts] == [job.words for job in state.scripts]
+    assert [order.args for order in outputs.scripts_to_run] == [
+        job.args for job in state.script_jobs
+    ]
     core.step(ScriptStarted(first.job_id, 77), turn.now)
-    for job in state.scripts[1:]:
+    for job in state.script_jobs[1:]:
         core.step(ScriptEnded(job.job_id, 0), turn.now)
     core.step(ScriptEnded(first.job_id, 1), turn.now)
-    assert state.scripts == [first]
-    assert not core.tick(turn.now + 100).scripts
-    first.not_before = turn.now + 200
-    assert [order.job_id for order in core.tick(turn.now + 200).scripts] == [first.job_id]
+    assert state.script_jobs == [first]
+    assert not core.tick(turn.now + 100).scripts_to_run
+    first.earliest_start_at = turn.now + 200
+    assert [order.job_id for order in core.tick(turn.now + 200).scripts_to_run] == [first.job_id]
     outputs = core.step(ScriptEnded(first.job_id, 2), turn.now + 200)
     assert [event.text for event in outputs.events][-1] == "/bin/notify 0 2"
-    assert state.scripts == []
+    assert state.script_jobs == []
 
 
 def test_hello_switches_primary_only_if_config_epoch_is_newer() -> None:

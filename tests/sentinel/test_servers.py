@@ -12,7 +12,7 @@ import trio
 from clustrio.node.runtime.system.log import RedisLog
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.local.errors import LocalServerError
-from clustrio.tools.local.sentinel import SENTINEL, LocalSentinel, SentinelNode
+from clustrio.tools.local.sentinel import SENTINEL_COMMAND, LocalSentinel, SentinelNode
 from clustrio.tools.local.server_process import CLUSTRIO, REDIS
 from clustrio.tools.sentinel.cli import parse_configuration
 from clustrio.tools.sentinel.core.messages import Input
@@ -54,7 +54,7 @@ def test_clustrio_sentinels_fail_over_clustrio_nodes() -> None:
 @pytest.mark.parametrize("server", [REDIS, CLUSTRIO], ids=["redis", "clustrio"])
 def test_quorum_of_redis_and_clustrio_sentinels_fails_over(server: Sequence[str]) -> None:
     """The quorum is three, so the Redis and Clustrio sentinels have to interoperate."""
-    kinds = [SENTINEL, REDIS, SENTINEL]
+    kinds = [SENTINEL_COMMAND, REDIS, SENTINEL_COMMAND]
     # redis-sentinel first pings a new primary after a second. With a shorter down-after time, it
     # considers each new primary down, and may replace it immediately.
     with LocalSentinel(
@@ -70,7 +70,7 @@ def test_sentinel_config_file_works_with_redis_sentinel_and_back() -> None:
         my_id = ours.call("SENTINEL", "MYID")
         servers.kill(ours)
         config = ours.directory / "sentinel.conf"
-        for command in (REDIS, SENTINEL):
+        for command in (REDIS, SENTINEL_COMMAND):
             args = [*command, str(config), "--sentinel"]
             node = SentinelNode("next", ours.port, ours.directory, args)
             node.start()

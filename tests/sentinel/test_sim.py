@@ -235,7 +235,9 @@ def test_partitioned_sentinel_with_stale_view_does_not_demote_new_primary() -> N
     returned = view.replicas[f"{HOST}:{first.port}"]
     while returned.reported_role != "master":
         world.run_until(world.now + 1)
-    while all(peer.hello_received_at <= returned.reported_role_at for peer in view.peers.values()):
+    while all(
+        peer.hello_received_at <= returned.reported_role_at for peer in view.peer_sentinels.values()
+    ):
         world.run_until(world.now + 1)
     world.isolate(cut_off)
     world.run_until(15_000)

@@ -9,7 +9,7 @@ import trustme
 
 from clustrio.tools.common.wire import CallError, LocalConnection
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.sentinel import SENTINEL, SentinelNode
+from clustrio.tools.local.sentinel import SENTINEL_COMMAND, SentinelNode
 from clustrio.tools.local.server_process import CLUSTRIO
 
 from ..support.waiting import wait_for
@@ -55,7 +55,7 @@ def test_sentinels_monitor_and_discover_peers_with_tls_and_passwords(tmp_path: P
         sentinels = [
             start(
                 f"sentinel{number}",
-                SENTINEL,
+                SENTINEL_COMMAND,
                 f"tls-port {port()}",
                 "requirepass between-us",
                 f"sentinel monitor shop 127.0.0.1 {tls_port} 2",

@@ -42,7 +42,7 @@ from clustrio.tools.laboratory.sim.swarm import draw
 from clustrio.tools.laboratory.sim.verdict import Violation
 from clustrio.tools.laboratory.sim.watcher import Watcher
 from clustrio.tools.laboratory.sim.world import World
-from clustrio.tools.laboratory.sim.writes import Write
+from clustrio.tools.laboratory.sim.writes import AcknowledgedWrite
 
 FAULT_FREE_OPTIONS = {
     "faults": (),
@@ -177,19 +177,21 @@ def test_durability_checker_detects_epoch_or_vote_sent_before_saving(
     header = evolve(_header(process), current_epoch=3 if is_vote else 4)
     message = FailoverAuthAck(header) if is_vote else Ping(header)
     with pytest.raises(Violation, match="on disk"):
-        checker_of(world, "durability").on_outputs(process, Outputs(send=(Send(1, message),)))
+        checker_of(world, "durability").on_outputs(
+            process, Outputs(packets_to_send=(Send(1, message),))
+        )
 
 
 def test_truth_checker_detects_update_message_with_invented_slot_claim(world: World) -> None:
     process, owner = world.processes[:2]
     update = Update(_header(process), 9, owner.node_id, mask_to_bitmap(owner.myself.slot_mask))
     with pytest.raises(Violation, match="which it never did"):
-        checker_of(world, "truth").on_outputs(process, Outputs(send=(Send(1, update),)))
+        checker_of(world, "truth").on_outputs(process, Outputs(packets_to_send=(Send(1, update),)))
 
 
 def test_truth_checker_detects_node_view_with_invented_slot_claim(world: World) -> None:
     process, owner = world.processes[:2]
-    process.core.state.owners[owner.node_id].config_epoch = 9
+    process.core.state.slot_owners[owner.node_id].config_epoch = 9
     with pytest.raises(Violation, match="believes that n2 owns"):
         checker_of(world, "truth").after_message(process, 1, ping_of(owner))
 
@@ -209,7 +211,10 @@ def test_elections_checker_detects_wrong_replica_rank(world: World) -> None:
     replica = replica_of(world, world.processes[0])
     sibling = next(p for p in world.processes if p.myself.is_replica and p is not replica)
     node = replica.core.state.nodes[sibling.node_id]
-    node.replica_of, node.offset = replica.myself.replica_of, replica.offset() + 1
+    node.replica_of, node.replication_offset = (
+        replica.myself.replica_of,
+        replica.replication_offset() + 1,
+    )
     report_event(world, "elections", replica, ElectionScheduled(0, 1, 0))
     with pytest.raises(Violation, match="siblings are before it"):
         report_event(world, "elections", replica, ElectionScheduled(0, 0, 0))
@@ -269,7 +274,7 @@ def test_collisions_checker_detects_epoch_bump_by_node_with_less_data(world: Wor
     behind, ahead = world.processes[:2]
     node = behind.core.state.nodes[ahead.node_id]
     report_event(world, "collisions", behind, EpochCollision(ahead.node_id, 9, moves=True))
-    node.shard_id, node.offset = behind.myself.shard_id, 1_000_000
+    node.shard_id, node.replication_offset = behind.myself.shard_id, 1_000_000
     report_event(world, "collisions", behind, EpochCollision(ahead.node_id, 9, moves=False))
     with pytest.raises(Violation, match="of its shard"):
         report_event(world, "collisions", behind, EpochCollision(ahead.node_id, 9, moves=True))
@@ -286,7 +291,7 @@ def test_refusals_checker_detects_stale_slots_vote_refusal_without_update(world:
 
 def test_reconnects_checker_detects_reconnect_loop(world: World) -> None:
     checker, process, other = checker_of(world, "reconnects"), *world.processes[:2]
-    order = Outputs(links=(Connect(99, other.node_id, other.ip, 16_379),))
+    order = Outputs(link_actions=(Connect(99, other.node_id, other.ip, 16_379),))
     for _ in range(10):
         checker.on_outputs(process, order)
     checker.after_message(process, 1, ping_of(other))
@@ -313,7 +318,7 @@ def test_minority_checker_detects_primary_that_resumes_serving_too_early(
 ) -> None:
     process, state = world.processes[0], world.processes[0].core.state
     winner = replica_of(world, process)
-    for node in state.owners.values():
+    for node in state.slot_owners.values():
         if node is not state.myself:
             node.flags |= 4
     state.availability.phase = Phase.AWAITING_MAJORITY
@@ -321,7 +326,7 @@ def test_minority_checker_detects_primary_that_resumes_serving_too_early(
     state.availability.phase = Phase.SERVING
     world.queue.now += later_ms
     winner.myself.slot_mask = process.myself.slot_mask
-    winner.core.state.manual = ManualFailover(0) if is_forced else None
+    winner.core.state.manual_failover = ManualFailover(0) if is_forced else None
     events: list[tuple[Process, Event]] = [
         (process, HealthChanged(is_ok=True)),
         (winner, VotesAsked(99)),
@@ -345,10 +350,10 @@ def test_minority_checker_detects_write_accepted_long_after_partition(world: Wor
         world.network.cut(other.index, process.index)
     checker_of(world, "minority").on_tick(process)
     world.queue.now += 1_000
-    world.on_write(Write(0, 0, world.queue.now, process.index))
+    world.on_write(AcknowledgedWrite(0, 0, world.queue.now, process.index))
     world.queue.now += 3_000
     with pytest.raises(Violation, match="after it was cut off"):
-        world.on_write(Write(1, 0, world.queue.now, process.index))
+        world.on_write(AcknowledgedWrite(1, 0, world.queue.now, process.index))
 
 
 def test_slot_owner_checker_reports_unowned_and_doubly_owned_slots(world: World) -> None:
@@ -362,7 +367,7 @@ def test_slot_owner_checker_reports_unowned_and_doubly_owned_slots(world: World)
 
 
 def test_slot_owner_checker_reports_node_with_wrong_slot_map(world: World) -> None:
-    world.processes[5].core.state.owners[world.processes[0].node_id].slot_mask &= ~1
+    world.processes[5].core.state.slot_owners[world.processes[0].node_id].slot_mask &= ~1
     assert "is wrong about" in (checker_of(world, "slot-owner").not_converged_reason() or "")
 
 
@@ -386,8 +391,8 @@ def test_service_checker_reports_node_without_slot_coverage(world: World) -> Non
 
 
 def test_lost_writes_checker_detects_lost_write_unless_loss_is_permitted(world: World) -> None:
-    world.on_write(Write(0, 5, world.queue.now, 0))
+    world.on_write(AcknowledgedWrite(0, 5, world.queue.now, 0))
     with pytest.raises(Violation, match="write 0 to slot 5"):
         checker_of(world, "lost-writes").on_end()
-    world.writes[0].permitted_loss_reason = "it may"
+    world.acknowledged_writes[0].permitted_loss_reason = "it may"
     checker_of(world, "lost-writes").on_end()

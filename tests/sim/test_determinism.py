@@ -16,8 +16,8 @@ SHORT_RUN_OPTIONS = {"fault_phase_ms": 3_000, "node_timeout_ms": 500, "kill_frac
 def digest_of(seed: int, **fixed: object) -> str:
     run = Run(draw(seed, {**SHORT_RUN_OPTIONS, **fixed}))
     run.go()
-    assert len(run.world.record) > 20
-    return run.digest()
+    assert len(run.world.event_trace) > 20
+    return run.event_fingerprint()
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ import pytest
 from clustrio.tools.laboratory.sim.bug_searches import BUG_SEARCHES
 from clustrio.tools.laboratory.sim.bugs import BUGS
 from clustrio.tools.laboratory.sim.cli import run_job
-from clustrio.tools.laboratory.sim.parallel import Job
+from clustrio.tools.laboratory.sim.parallel import SimulationJob
 from clustrio.tools.laboratory.sim.verdict import Verdict
 
 CANARY_BUGS = (
@@ -29,10 +29,10 @@ def test_every_injectable_gossip_bug_has_search_settings() -> None:
 @pytest.mark.parametrize("bug", CANARY_BUGS)
 def test_gossip_simulator_detects_injected_bug_within_seed_budget(bug: str) -> None:
     hunt = BUG_SEARCHES[bug]
-    fixed = {**hunt.overrides, "bug": bug}
+    fixed = {**hunt.option_overrides, "bug": bug}
     for seed in range(hunt.seed_count):
-        result = run_job(Job(seed, None, tuple(fixed.items())))
+        result = run_job(SimulationJob(seed, None, tuple(fixed.items())))
         if result.verdict is not Verdict.OK:
-            assert result.checker == hunt.checker, result.line
+            assert result.failed_checker == hunt.checker_name, result.summary_line
             return
     raise AssertionError(f"{bug} was not found within {hunt.seed_count} seeds")

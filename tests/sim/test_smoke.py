@@ -20,7 +20,7 @@ SHORT_RUN_OPTIONS = {"fault_phase_ms": 4_000}
 def test_random_gossip_simulations_violate_no_invariants(first: int) -> None:
     for seed in range(first, first + 4):
         outcome = Run(draw(seed, SHORT_RUN_OPTIONS)).go()
-        assert outcome.verdict is Verdict.OK, f"{outcome.line}\n{outcome.details}"
+        assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"
 
 
 @pytest.mark.slow
@@ -29,7 +29,7 @@ def test_gossip_simulations_with_crashes_and_firewalls_keep_invariants() -> None
     # addresses.
     for seed in (*range(40), 18483):
         outcome = Run(crash_options(seed, {})).go()
-        assert outcome.verdict is Verdict.OK, f"{outcome.line}\n{outcome.details}"
+        assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"
 
 
 @pytest.mark.slow
@@ -37,7 +37,7 @@ def test_simulated_60_node_cluster_starts_with_quorum_and_fails_over() -> None:
     run = Run(large_cluster_options(1, 60, {"node_timeout_ms": 2_000}))
     assert all(process.core.state.has_quorum for process in run.world.processes)
     outcome = run.go()
-    assert outcome.verdict is Verdict.OK, f"{outcome.line}\n{outcome.details}"
+    assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"
     assert outcome.failover_ms[0] < 5_000
     for process in run.world.live_processes():
         check_all(process.core.state)
@@ -49,8 +49,8 @@ def test_gossip_simulation_passes_regression_seeds(seed: RegressionSeed) -> None
     # With `suspect_on_refusal`, these seeds would produce different runs from those that failed.
     outcome = Run(draw(seed.number, {"suspect_on_refusal": False})).go()
     if seed.is_unfixed and outcome.verdict is not Verdict.OK:
-        pytest.xfail(outcome.line)
-    assert outcome.verdict is Verdict.OK, f"{outcome.line}\n{outcome.details}"
+        pytest.xfail(outcome.summary_line)
+    assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"
 
 
 @pytest.mark.parametrize("latency_ms", [230, 280, 330])
@@ -66,10 +66,10 @@ def test_cluster_with_high_latency_settles_without_false_failures(latency_ms: in
     }
     run = Run(draw(3, starved))
     outcome = run.go()
-    assert outcome.verdict is Verdict.OK, outcome.line
+    assert outcome.verdict is Verdict.OK, outcome.summary_line
     settled_at = run.world.queue.now
     run.world.run(10_000)
-    since = [event for at, _, event in run.world.record if at > settled_at]
+    since = [event for at, _, event in run.world.event_trace if at > settled_at]
     assert not [event for event in since if isinstance(event, NodeFailed)]
 
 
@@ -86,7 +86,7 @@ def test_replica_votes_let_cluster_with_one_or_two_shards_fail_over(
     }
     for seed in range(8):
         outcome = Run(draw(seed, {**SHORT_RUN_OPTIONS, **fixed})).go()
-        assert outcome.verdict is Verdict.OK, f"{outcome.line}\n{outcome.details}"
+        assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"
         assert outcome.failover_ms
 
 

@@ -6,23 +6,23 @@ import pytest
 
 from clustrio.slots import keyspec
 
-GET = (keyspec.one_key(1, "RO"),)
-DEL = (keyspec.key_range(1, "RM"),)
-MSET = (keyspec.key_range(1, "OW", step=2),)
-RENAME = (keyspec.one_key(1, "RW"), keyspec.one_key(2, "OW"))
-BITOP = (keyspec.one_key(2, "OW"), keyspec.key_range(3, "RO"))
-BLPOP = (keyspec.key_range(1, "RW", last=-2),)
-EVAL = (keyspec.keynum(2, "RW"),)
-ZUNIONSTORE = (keyspec.one_key(1, "OW"), keyspec.keynum(2, "RO"))
-PFMERGE = (keyspec.one_key(1, "RW"), keyspec.key_range(2, "RO"))
-XREAD = (keyspec.keyword_keys("STREAMS", 1, keyspec.FindRange(-1, 1, 2), "RO"),)
+GET = (keyspec.single_key_spec(1, "RO"),)
+DEL = (keyspec.key_range_spec(1, "RM"),)
+MSET = (keyspec.key_range_spec(1, "OW", step=2),)
+RENAME = (keyspec.single_key_spec(1, "RW"), keyspec.single_key_spec(2, "OW"))
+BITOP = (keyspec.single_key_spec(2, "OW"), keyspec.key_range_spec(3, "RO"))
+BLPOP = (keyspec.key_range_spec(1, "RW", last=-2),)
+EVAL = (keyspec.keynum_spec(2, "RW"),)
+ZUNIONSTORE = (keyspec.single_key_spec(1, "OW"), keyspec.keynum_spec(2, "RO"))
+PFMERGE = (keyspec.single_key_spec(1, "RW"), keyspec.key_range_spec(2, "RO"))
+XREAD = (keyspec.keyword_key_spec("STREAMS", 1, keyspec.FindRange(-1, 1, 2), "RO"),)
 GEORADIUS = (
-    keyspec.one_key(1, "RO"),
-    keyspec.keyword_keys("STORE", 6, keyspec.FindRange(0, 1, 0), "OW"),
+    keyspec.single_key_spec(1, "RO"),
+    keyspec.keyword_key_spec("STORE", 6, keyspec.FindRange(0, 1, 0), "OW"),
 )
-SORT = (keyspec.one_key(1, "RO"), keyspec.unknown_keys("OW"))
-BACKWARD_KEYWORD_SEARCH = (keyspec.keyword_keys("KEYS", -2, keyspec.FindRange(-1, 1, 0), "RW"),)
-SPUBLISH = (keyspec.one_key(1, "NOT_KEY"),)
+SORT = (keyspec.single_key_spec(1, "RO"), keyspec.unknown_key_spec("OW"))
+BACKWARD_KEYWORD_SEARCH = (keyspec.keyword_key_spec("KEYS", -2, keyspec.FindRange(-1, 1, 0), "RW"),)
+SPUBLISH = (keyspec.single_key_spec(1, "NOT_KEY"),)
 
 #: The key specs, a command line, and the positions of its keys, or None if the line is malformed.
 KEY_POSITION_CASES: list[tuple[tuple[keyspec.KeySpec, ...], str, list[int] | None]] = [
@@ -125,10 +125,10 @@ LEGACY_RANGE_CASES = [
     (ZUNIONSTORE, (1, 1, 1), True),
     (XREAD, (0, 0, 0), True),
     (SORT, (1, 1, 1), True),
-    ((keyspec.one_key(3, "RW", "INCOMPLETE"), *BACKWARD_KEYWORD_SEARCH), (3, 3, 1), True),
-    ((keyspec.one_key(1, "RW", "incomplete"),), (1, 1, 1), True),
-    ((keyspec.one_key(1), keyspec.one_key(3)), (1, 1, 1), True),
-    ((keyspec.one_key(1), keyspec.key_range(2, step=2)), (1, 1, 1), True),
+    ((keyspec.single_key_spec(3, "RW", "INCOMPLETE"), *BACKWARD_KEYWORD_SEARCH), (3, 3, 1), True),
+    ((keyspec.single_key_spec(1, "RW", "incomplete"),), (1, 1, 1), True),
+    ((keyspec.single_key_spec(1), keyspec.single_key_spec(3)), (1, 1, 1), True),
+    ((keyspec.single_key_spec(1), keyspec.key_range_spec(2, step=2)), (1, 1, 1), True),
 ]
 
 
@@ -136,5 +136,5 @@ LEGACY_RANGE_CASES = [
 def test_key_specs_give_legacy_first_last_step_and_movablekeys_flag(
     specs: tuple[keyspec.KeySpec, ...], numbers: tuple[int, int, int], is_movable: bool
 ) -> None:
-    assert keyspec.legacy_range(specs) == numbers
+    assert keyspec.legacy_key_range(specs) == numbers
     assert keyspec.has_movable_keys(specs) is is_movable

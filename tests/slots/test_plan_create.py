@@ -79,7 +79,7 @@ def test_plan_create_gives_expected_layout_and_score(
 ) -> None:
     plan = plan_create(_parse_addresses(nodes), replicas)
     assert _format_plan(plan) == expected
-    assert plan.score == score
+    assert plan.placement_penalty == score
 
 
 @pytest.mark.parametrize(
@@ -103,7 +103,7 @@ def test_plan_create_spreads_by_zone_and_machine_rather_than_address() -> None:
     addresses = _parse_addresses("a1 b1 c1 d1 e1 f1")
     locations = dict(zip(addresses, map(Location, "xxyyzz", "mnoopp"), strict=True))
     plan = plan_create(addresses, 1, locations.__getitem__)
-    assert (_format_plan(plan), plan.score) == ("a1 c1 e1 | d1>a1 f1>c1 b1>e1", 0)
+    assert (_format_plan(plan), plan.placement_penalty) == ("a1 c1 e1 | d1>a1 f1>c1 b1>e1", 0)
 
 
 host_lists = st.lists(st.sampled_from("abcd"), min_size=2, max_size=10)
@@ -142,4 +142,4 @@ def test_plan_create_finds_optimal_replica_placement_for_small_clusters(names: l
     addresses = [Address(host, port) for port, host in enumerate(names)]
     plan = plan_create(addresses, 1)
     if len(plan.replicas) <= 5:
-        assert plan.score == _best_score(plan)
+        assert plan.placement_penalty == _best_score(plan)

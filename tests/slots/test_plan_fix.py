@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from clustrio.slots.hashing import SLOT_COUNT
 from clustrio.slots.plan_fix import (
-    CloseSlot,
     FinishMigration,
     FixPlan,
     MoveKeys,
@@ -20,6 +19,7 @@ from clustrio.slots.plan_fix import (
     RepairAction,
     SetSlotImporting,
     SetSlotOwner,
+    SetSlotStable,
     SlotProblem,
     TakeSlot,
     find_ownership_disagreements,
@@ -66,7 +66,7 @@ def _describe_action(action: RepairAction) -> str:
             return f"{count} keys {source}>{target}"
         case FinishMigration(source, target, _):
             return f"slot {source}>{target}"
-        case CloseSlot(node, _):
+        case SetSlotStable(node, _):
             return f"{node} closes"
 
 
@@ -152,7 +152,7 @@ def test_plan_fix_gives_expected_actions_for_each_slot_problem(
 ) -> None:
     (repair,) = plan_fix(_views(**nodes)).repairs
     assert ", ".join(map(_describe_action, repair.actions)) == expected
-    assert (repair.slot, repair.case) == (SLOT, case)
+    assert (repair.slot, repair.problem) == (SLOT, case)
     assert {action.reason for action in repair.actions} == {case.value}
 
 
@@ -168,10 +168,13 @@ def test_plan_fix_is_empty_for_healthy_cluster_even_with_unreachable_primary() -
 
 def test_plan_fix_refuses_repair_with_unreachable_primary_unless_forced() -> None:
     views = [*_views(a="", b=""), NodeView("c", is_reachable=False)]
-    assert plan_fix(views) == FixPlan(refusal=NoRepairReason.UNREACHABLE_PRIMARIES)
+    assert plan_fix(views) == FixPlan(no_repair_reason=NoRepairReason.UNREACHABLE_PRIMARIES)
     assert len(plan_fix(views, with_unreachable_primaries=True).repairs) == 1
     gone = NodeView("c", is_reachable=False)
-    assert plan_fix([gone], with_unreachable_primaries=True).refusal is NoRepairReason.NO_PRIMARY
+    assert (
+        plan_fix([gone], with_unreachable_primaries=True).no_repair_reason
+        is NoRepairReason.NO_PRIMARY
+    )
 
 
 def test_plan_fix_ignores_replicas() -> None:
@@ -196,9 +199,9 @@ def test_disagreements_lists_slots_for_which_node_has_stale_owner() -> None:
     truth = {"a": SlotSet.of([1]), "b": SlotSet.of([2])}
     stale = {"a": SlotSet.of([1, 2])}
     views = [
-        NodeView("a", SlotSet.of([1]), owners=truth),
-        NodeView("b", SlotSet.of([2]), owners=stale),
-        NodeView("c", owners=None),
+        NodeView("a", SlotSet.of([1]), slots_by_owner=truth),
+        NodeView("b", SlotSet.of([2]), slots_by_owner=stale),
+        NodeView("c", slots_by_owner=None),
     ]
     assert find_ownership_disagreements(views) == {"b": SlotSet.of([2])}
 
@@ -217,7 +220,7 @@ class _Node:
         table, is_mine = self.table, self.table.owner(SLOT) == self.node_id
         goes_to, comes_from = table.migrating.get(SLOT), table.importing.get(SLOT)
         # A migrating or importing mark that contradicts the slot's owner is stale.
-        table.close(SLOT)
+        table.clear_migration_state(SLOT)
         match form:
             case "MIGRATING":
                 assert is_mine, f"{self.node_id} is not the owner"
@@ -271,7 +274,9 @@ class _Model:
         ]
 
     def move_keys(self, source: _Node, target: _Node) -> None:
-        may_leave = source.table.owner(SLOT) == source.node_id or source.table.is_open(SLOT)
+        may_leave = source.table.owner(
+            SLOT
+        ) == source.node_id or source.table.is_migrating_or_importing(SLOT)
         assert may_leave, f"MIGRATE on {source.node_id} would be redirected"
         assert source.table.owner(SLOT) is not None, "MIGRATE would be told that nobody serves"
         owns = target.table.owner(SLOT) == target.node_id
@@ -284,7 +289,7 @@ class _Model:
             case TakeSlot(node_id, _):
                 node = self.nodes[node_id]
                 node.table.assign(SLOT, node_id)
-                node.table.close(SLOT)
+                node.table.clear_migration_state(SLOT)
             case SetSlotOwner(node_id, _, owner_id, drops):
                 if drops:
                     self.nodes[node_id].table.unassign(SLOT)
@@ -301,7 +306,7 @@ class _Model:
                 self.move_keys(source, target)
                 for node in (target, source, *self.nodes.values()):
                     node.setslot("NODE", target_id)
-            case CloseSlot(node_id, _):
+            case SetSlotStable(node_id, _):
                 self.nodes[node_id].setslot("STABLE")
 
 

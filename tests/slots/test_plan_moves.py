@@ -8,7 +8,7 @@ from clustrio.slots.plan_moves import (
     PlanError,
     Primary,
     SlotMove,
-    by_node_id,
+    index_primaries_by_id,
     pick_slots,
     slots_after_moves,
 )
@@ -66,9 +66,9 @@ def test_pick_slots_rejects_invalid_or_unavailable_count(count: int, message: st
 
 def test_by_node_id_rejects_shared_slots_and_duplicate_nodes() -> None:
     with pytest.raises(PlanError, match="the slots 5: repair"):
-        by_node_id([_primary("x", "0-5"), _primary("y", "5-9")])
+        index_primaries_by_id([_primary("x", "0-5"), _primary("y", "5-9")])
     with pytest.raises(PlanError, match="given twice"):
-        by_node_id([PRIMARY_A, PRIMARY_A])
+        index_primaries_by_id([PRIMARY_A, PRIMARY_A])
 
 
 def test_after_moves_returns_resulting_slot_ownership() -> None:

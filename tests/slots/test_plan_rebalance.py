@@ -31,7 +31,7 @@ def test_rebalance_of_balanced_cluster_plans_no_moves() -> None:
     plan = plan_rebalance(BALANCED_PRIMARIES)
     assert plan.moves == ()
     assert plan.transfers == ()
-    assert plan.excess == {"a": 0, "b": 1, "c": 0}
+    assert plan.surplus_by_node == {"a": 0, "b": 1, "c": 0}
 
 
 def test_rebalance_includes_empty_primaries_only_on_request() -> None:

@@ -6,24 +6,31 @@ from typing import Any
 
 import pytest
 
-from clustrio.slots.history import History, Tip
-from clustrio.slots.planner.copies import (
-    maybe_blocked_by_missing_nodes,
+from clustrio.slots.history import BranchTip, History
+from clustrio.slots.planner.layout import Layout
+from clustrio.slots.planner.newest_data import (
+    maybe_missing_nodes_block_plan,
     maybe_node_with_newest_data,
 )
-from clustrio.slots.planner.layout import Layout
 from clustrio.slots.planner.rules import PlannerInput, _shard_rules
-from clustrio.slots.planner.shape import Member, NodeReport, Plan, PlanState, Presence, Shape
+from clustrio.slots.planner.shape import (
+    Member,
+    NodeAvailability,
+    NodeReport,
+    Plan,
+    PlanState,
+    Shape,
+)
 from clustrio.slots.slotset import SlotSet
 
-OLD_HISTORY = (Tip(1, 0, 700, "a" * 16),)
-LONGER_HISTORY = (Tip(1, 0, 900, "a" * 16),)
-NEWER_HISTORY = (Tip(2, 0, 800, "b" * 16),)
+OLD_HISTORY = (BranchTip(1, 0, 700, "a" * 16),)
+LONGER_HISTORY = (BranchTip(1, 0, 900, "a" * 16),)
+NEWER_HISTORY = (BranchTip(2, 0, 800, "b" * 16),)
 
 
 def replica(name: str, history: History | None, offset: int = 0, **report_fields: Any) -> Member:
-    known = NodeReport(history=history, may_give_up=False)._replace(**report_fields)
-    return Member(name, name, "primary", SlotSet(), Presence.UP, known, offset)
+    known = NodeReport(history=history, may_give_up_lost_data=False)._replace(**report_fields)
+    return Member(name, name, "primary", SlotSet(), NodeAvailability.UP, known, offset)
 
 
 def primary(**report_fields: Any) -> Member:
@@ -34,7 +41,7 @@ def primary(**report_fields: Any) -> Member:
 
 def silent(node: Member) -> Member:
     """Return a node as it appears once its last status no longer counts."""
-    return node._replace(presence=Presence.LONG_SILENT, report=NodeReport())
+    return node._replace(availability=NodeAvailability.LONG_UNRESPONSIVE, report=NodeReport())
 
 
 @pytest.mark.parametrize(
@@ -53,7 +60,9 @@ def silent(node: Member) -> Member:
         ),
         (
             replica("running", OLD_HISTORY),
-            replica("loading", NEWER_HISTORY)._replace(presence=Presence.AWAY),
+            replica("loading", NEWER_HISTORY)._replace(
+                availability=NodeAvailability.BRIEFLY_UNAVAILABLE
+            ),
         ),
         (replica("older version", None, 900, has_keys=True), replica("upgraded", OLD_HISTORY, 700)),
         (
@@ -84,7 +93,7 @@ def test_planner_can_promote_in_sync_replica_of_never_written_shard() -> None:
 def maybe_blocked_plan(*nodes: Member) -> Plan | None:
     shape = Shape(1, len(nodes) - 1)
     layout = Layout(nodes, shape, (), _shard_rules(PlannerInput(nodes, shape)))
-    return maybe_blocked_by_missing_nodes(layout, layout.shards["primary"])
+    return maybe_missing_nodes_block_plan(layout, layout.shards["primary"])
 
 
 def blocked_reason(*nodes: Member) -> str:

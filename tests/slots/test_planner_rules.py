@@ -12,10 +12,10 @@ from clustrio.slots.planner.shape import (
     FailedStep,
     Location,
     Member,
+    NodeAvailability,
     NodeReport,
     Plan,
     PlanState,
-    Presence,
     Shape,
     Step,
     StepKind,
@@ -36,12 +36,14 @@ def cluster(shard_count: int, **report_fields: Any) -> list[Member]:
             has_many_keys=True,
             **report_fields,
         )
-        nodes.append(Member(f"{number}", f"n-{number}", f"{shard}", slots, Presence.UP, known))
+        nodes.append(
+            Member(f"{number}", f"n-{number}", f"{shard}", slots, NodeAvailability.UP, known)
+        )
     return nodes
 
 
 def unconfigured(name: str) -> Member:
-    return Member(f"new {name}", name, f"new {name}", SlotSet(), Presence.UP)
+    return Member(f"new {name}", name, f"new {name}", SlotSet(), NodeAvailability.UP)
 
 
 def plan(nodes: list[Member], shards: int = 3) -> Plan:
@@ -59,11 +61,11 @@ def test_planner_picks_last_names_in_natural_order_as_spares() -> None:
 
 def test_planner_forgets_silent_node_only_if_replaced_or_overdue() -> None:
     *others, last = cluster(3)
-    silent = last._replace(presence=Presence.LONG_SILENT)
+    silent = last._replace(availability=NodeAvailability.LONG_UNRESPONSIVE)
     stand_in = last._replace(node_id="6", name="n-6")
     assert plan([*others, silent, stand_in]).reason == "waiting for n-5 to come up"
     replaced = [*others, silent, unconfigured("n-5")]
-    overdue = [*others, last._replace(presence=Presence.OVERDUE)]
+    overdue = [*others, last._replace(availability=NodeAvailability.DUE_FOR_REPLACEMENT)]
     assert [plan(nodes).reason for nodes in (replaced, overdue)] == [
         "n-0 forgets the former n-5"
     ] * 2
@@ -71,32 +73,60 @@ def test_planner_forgets_silent_node_only_if_replaced_or_overdue() -> None:
 
 def test_spare_substitutes_for_silent_replica_only_if_all_primaries_are_up() -> None:
     first, *others, last = cluster(3)
-    spare, silent = unconfigured("n-6"), last._replace(presence=Presence.SILENT)
+    spare, silent = unconfigured("n-6"), last._replace(availability=NodeAvailability.UNRESPONSIVE)
     found = plan([first, *others, silent, spare])
-    assert found.step == Step(StepKind.FOLLOW, spare.node_id, ("2",), required_consent_ids=("2",))
-    assert plan([first, *others, last._replace(presence=Presence.AWAY), spare]).step is None
-    assert plan([first._replace(presence=Presence.AWAY), *others, silent, spare]).step is None
+    assert found.step == Step(
+        StepKind.REPLICATE, spare.node_id, ("2",), required_consent_ids=("2",)
+    )
+    assert (
+        plan(
+            [
+                first,
+                *others,
+                last._replace(availability=NodeAvailability.BRIEFLY_UNAVAILABLE),
+                spare,
+            ]
+        ).step
+        is None
+    )
+    assert (
+        plan(
+            [
+                first._replace(availability=NodeAvailability.BRIEFLY_UNAVAILABLE),
+                *others,
+                silent,
+                spare,
+            ]
+        ).step
+        is None
+    )
 
 
 def test_planner_does_not_replace_node_that_only_refuses_connections() -> None:
     first, *others = cluster(3)
-    found = plan([first._replace(presence=Presence.AWAY), *others, unconfigured("n-0")])
+    found = plan(
+        [
+            first._replace(availability=NodeAvailability.BRIEFLY_UNAVAILABLE),
+            *others,
+            unconfigured("n-0"),
+        ]
+    )
     assert (found.step, found.reason) == (None, "two nodes have the name n-0")
 
 
 def test_replica_with_greatest_offset_takes_over_from_lost_primary() -> None:
     first, *others = cluster(3)
-    lost = first._replace(presence=Presence.LONG_SILENT)
+    lost = first._replace(availability=NodeAvailability.LONG_UNRESPONSIVE)
     for offset, successor in ((-1, "n-3"), (1, "n-6")):
-        others[2] = others[2]._replace(offset=100)
-        sibling = others[2]._replace(node_id="6", name="n-6", offset=100 + offset)
+        others[2] = others[2]._replace(replication_offset=100)
+        sibling = others[2]._replace(node_id="6", name="n-6", replication_offset=100 + offset)
         found = plan([lost, *others, sibling, unconfigured("n-0")])
         assert found.reason == f"{successor} takes over from n-0, which is gone"
 
 
 def test_planner_promotes_no_replica_if_primary_may_only_be_unreachable() -> None:
     first, *others = cluster(3)
-    found = plan([first._replace(presence=Presence.OVERDUE), *others])
+    found = plan([first._replace(availability=NodeAvailability.DUE_FOR_REPLACEMENT), *others])
     assert (found.state, found.step) == (PlanState.BLOCKED, None)
     assert found.reason.startswith("n-0 is unreachable, and n-3 has not been elected")
 
@@ -104,7 +134,13 @@ def test_planner_promotes_no_replica_if_primary_may_only_be_unreachable() -> Non
 def test_slots_are_not_reassigned_while_primary_may_return_with_its_aof() -> None:
     def without_first_shard(*, has_aof: bool) -> Plan:
         first, *others = (node for node in cluster(3, has_aof=has_aof) if node.name != "n-3")
-        return plan([first._replace(presence=Presence.OVERDUE), *others, unconfigured("n-3")])
+        return plan(
+            [
+                first._replace(availability=NodeAvailability.DUE_FOR_REPLACEMENT),
+                *others,
+                unconfigured("n-3"),
+            ]
+        )
 
     assert without_first_shard(has_aof=False).reason.startswith("n-3 takes the slots of n-0")
     found = without_first_shard(has_aof=True)
@@ -112,7 +148,7 @@ def test_slots_are_not_reassigned_while_primary_may_return_with_its_aof() -> Non
     assert found.reason.startswith("only the AOF of n-0 has the data")
 
 
-def former_primary(presence: Presence) -> Member:
+def former_primary(presence: NodeAvailability) -> Member:
     """Return a primary that was replaced while it was down, and appears to belong to no shard."""
     return Member("former", "n-3", "former", SlotSet(), presence)
 
@@ -120,8 +156,15 @@ def former_primary(presence: Presence) -> Member:
 def test_slots_are_not_reassigned_while_former_primary_may_return_with_aof() -> None:
     def after_successor_lost_its_disk(*, has_aof: bool) -> Plan:
         first, *others = (node for node in cluster(3, has_aof=has_aof) if node.name != "n-3")
-        lost = first._replace(presence=Presence.LONG_SILENT)
-        return plan([lost, *others, former_primary(Presence.OVERDUE), unconfigured("n-0")])
+        lost = first._replace(availability=NodeAvailability.LONG_UNRESPONSIVE)
+        return plan(
+            [
+                lost,
+                *others,
+                former_primary(NodeAvailability.DUE_FOR_REPLACEMENT),
+                unconfigured("n-0"),
+            ]
+        )
 
     assert after_successor_lost_its_disk(has_aof=False).reason.startswith("n-0 takes the slots")
     found = after_successor_lost_its_disk(has_aof=True)
@@ -133,7 +176,7 @@ def test_retired_former_primary_is_forgotten_only_once_replicas_are_in_sync() ->
     def with_replacement(*, is_in_sync: bool) -> Plan:
         nodes = cluster(3)
         nodes[3] = nodes[3]._replace(name="n-6", report=NodeReport(is_in_sync=is_in_sync))
-        members = *nodes, former_primary(Presence.LONG_SILENT)
+        members = *nodes, former_primary(NodeAvailability.LONG_UNRESPONSIVE)
         return next_step(PlannerInput(members, Shape(3, 1), retired_names=("n-3",)))
 
     assert with_replacement(is_in_sync=False).step is None
@@ -159,7 +202,9 @@ def test_primary_with_disk_error_is_replaced_only_if_enough_nodes_are_healthy() 
 
 
 def test_planner_takes_no_step_while_any_node_runs_without_cluster_join() -> None:
-    found = plan([*cluster(4), unconfigured("")._replace(presence=Presence.UNKNOWN)])
+    found = plan(
+        [*cluster(4), unconfigured("")._replace(availability=NodeAvailability.STATUS_UNKNOWN)]
+    )
     assert found.step is None
     assert "cluster-join" in found.reason
 
@@ -167,7 +212,7 @@ def test_planner_takes_no_step_while_any_node_runs_without_cluster_join() -> Non
 def test_planner_drains_shard_in_small_steps_and_only_if_memory_suffices() -> None:
     step = plan(cluster(4, used_bytes=70 << 20, limit_bytes=100 << 20)).step
     assert step is not None
-    assert (step.verb, len(step.slots)) == (StepKind.MOVE, SLOTS_PER_STEP)
+    assert (step.kind, len(step.slots)) == (StepKind.MOVE_SLOTS, SLOTS_PER_STEP)
     full = cluster(4, used_bytes=80 << 20, limit_bytes=100 << 20)
     found = plan(full)
     assert (found.state, found.step) == (PlanState.BLOCKED, None)
@@ -177,7 +222,7 @@ def test_planner_drains_shard_in_small_steps_and_only_if_memory_suffices() -> No
 def test_planner_reassigns_failed_step_to_another_node_or_reports_reason() -> None:
     nodes = cluster(3)[:4]
     unable = unconfigured("n-4")._replace(
-        report=NodeReport(failed_step=FailedStep(StepKind.FOLLOW, "it is broken"))
+        report=NodeReport(failed_step=FailedStep(StepKind.REPLICATE, "it is broken"))
     )
     assert plan([*nodes, unable, unconfigured("n-5")]).reason == "n-5 becomes a replica of n-1"
     found = plan([*nodes, unable])
@@ -188,13 +233,22 @@ def test_planner_reassigns_failed_step_to_another_node_or_reports_reason() -> No
 def test_plan_flags_missing_replica_only_if_all_nodes_are_up_and_assigned() -> None:
     *others, last = cluster(3)
     assert plan([*others, last._replace(primary_id="0")]).is_missing_replica
-    for rest in ([last], [], [unconfigured("n-5")], [last._replace(presence=Presence.SILENT)]):
+    for rest in (
+        [last],
+        [],
+        [unconfigured("n-5")],
+        [last._replace(availability=NodeAvailability.UNRESPONSIVE)],
+    ):
         assert not plan([*others, *rest]).is_missing_replica
 
 
 def test_planner_quorum_is_reachable_when_spares_replace_lost_primaries() -> None:
     nodes = cluster(3)
-    lost = [node._replace(presence=Presence.LONG_SILENT) for node in nodes if node.name != "n-3"]
+    lost = [
+        node._replace(availability=NodeAvailability.LONG_UNRESPONSIVE)
+        for node in nodes
+        if node.name != "n-3"
+    ]
     found = next_step(
         PlannerInput((nodes[3], *lost, *(unconfigured(node.name) for node in lost)), Shape(1, 0))
     )
@@ -220,7 +274,7 @@ def test_planner_swaps_replicas_across_zones_only_with_spare_node() -> None:
 def test_planner_never_promotes_replica_with_cluster_replica_no_failover() -> None:
     first, *others = cluster(3, may_be_promoted=False)
     successor = unconfigured("n-0")._replace(primary_id="0", report=first.report)
-    gone = [first._replace(presence=Presence.LONG_SILENT), *others, successor]
+    gone = [first._replace(availability=NodeAvailability.LONG_UNRESPONSIVE), *others, successor]
     for found in map(plan, (gone, [first._replace(name="n-9"), *others, successor])):
         assert (found.state, found.step) == (PlanState.BLOCKED, None)
         assert "has cluster-replica-no-failover" in found.reason
@@ -254,12 +308,16 @@ def durable_cluster() -> list[Member]:
 
 def test_planner_makes_node_abandon_durable_shard_without_primary_or_slots() -> None:
     step = plan(durable_cluster()).step
-    assert step == Step(StepKind.ABANDON, "new n-6", required_consent_ids=("0", "1", "2"))
+    assert step == Step(
+        StepKind.LEAVE_LEADERLESS_SHARD, "new n-6", required_consent_ids=("0", "1", "2")
+    )
 
 
 def test_silent_spare_is_removed_from_durable_shard_before_it_is_forgotten() -> None:
     first, *others, spare = durable_cluster()
-    others.append(spare._replace(presence=Presence.LONG_SILENT, report=NodeReport()))
+    others.append(
+        spare._replace(availability=NodeAvailability.LONG_UNRESPONSIVE, report=NodeReport())
+    )
     known = first.report.membership._replace(member_ids=("0", "3", spare.node_id))
     counting = first._replace(report=first.report._replace(membership=known))
     assert plan([counting, *others]).reason == "n-0 releases the former n-6"
@@ -271,7 +329,7 @@ def test_durable_shard_is_not_abandoned_while_it_may_own_slots() -> None:
     report, known = first.report, first.report.membership
     for doubtful in (
         report._replace(is_in_sync=False),
-        report._replace(is_busy=True),
+        report._replace(is_changing_slots_or_role=True),
         report._replace(membership=known._replace(slot_count=known.slot_count - 1)),
         report._replace(membership=known._replace(member_ids=(*known.member_ids, "new n-6"))),
     ):
@@ -280,13 +338,13 @@ def test_durable_shard_is_not_abandoned_while_it_may_own_slots() -> None:
 
 
 def with_voting_replicas(nodes: list[Member]) -> list[Member]:
-    return [node._replace(is_extra_voter=not node.slots) for node in nodes]
+    return [node._replace(is_voter_without_slots=not node.slots) for node in nodes]
 
 
 def test_primary_partitioned_from_its_voting_replicas_does_not_forget_them() -> None:
     primary, replica = with_voting_replicas(cluster(1))
     replicas = (replica, replica._replace(node_id="2", name="n-2"))
-    lost = (node._replace(presence=Presence.OVERDUE) for node in replicas)
+    lost = (node._replace(availability=NodeAvailability.DUE_FOR_REPLACEMENT) for node in replicas)
     found = next_step(PlannerInput((primary, *lost), Shape(1, 2)))
     assert (found.state, found.step) == (PlanState.BLOCKED, None)
     assert "no majority" in found.reason
@@ -294,7 +352,9 @@ def test_primary_partitioned_from_its_voting_replicas_does_not_forget_them() -> 
 
 def test_plan_is_blocked_when_exactly_half_of_voters_are_unreachable() -> None:
     nodes = [
-        node._replace(presence=Presence.OVERDUE) if node.primary_id in ("2", "3") else node
+        node._replace(availability=NodeAvailability.DUE_FOR_REPLACEMENT)
+        if node.primary_id in ("2", "3")
+        else node
         for node in cluster(4)
     ]
     found = plan([*nodes, unconfigured("n-8")], shards=4)
@@ -310,7 +370,9 @@ def test_plan_warns_if_too_small_for_failover_and_blocks_after_failure() -> None
         "2 of 4 voting nodes are in b"
         in plan(with_voting_replicas(cluster(2)), shards=2).warnings[0]
     )
-    found = plan([primary._replace(presence=Presence.LONG_SILENT), replica], shards=1)
+    found = plan(
+        [primary._replace(availability=NodeAvailability.LONG_UNRESPONSIVE), replica], shards=1
+    )
     assert (found.state, "TAKEOVER" in found.reason) == (PlanState.BLOCKED, True)
 
 

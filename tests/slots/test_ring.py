@@ -20,7 +20,7 @@ def test_removing_server_from_hash_ring_moves_only_its_keys(kind: HashingClass) 
     before, left = kind(SERVERS), "cache2:6379"
     after = kind({server: weight for server, weight in SERVERS.items() if server != left})
     for key in KEYS:
-        order = list(before.order(key))
+        order = list(before.servers_by_preference(key))
         assert sorted(order) == sorted(SERVERS)
         assert order[0] == before.owner(key)
         # The server that takes over is the next in the key's order, so it may already have a copy.

@@ -16,7 +16,7 @@ from clustrio.slots.router import (
     RoutingDecision,
     RoutingRequest,
     RoutingState,
-    Serve,
+    ServeLocally,
     TryAgain,
     route,
     route_blocked_client,
@@ -26,7 +26,7 @@ from clustrio.slots.table import SlotTable
 ME, PEER, PRIMARY = "me", "peer", "primary"
 KEY_1, KEY_2 = b"{t}1", b"{t}2"
 SLOT = key_slot(b"t")
-SERVE, ASK, TRY_AGAIN = Serve(SLOT), Ask(SLOT, PEER), TryAgain()
+SERVE, ASK, TRY_AGAIN = ServeLocally(SLOT), Ask(SLOT, PEER), TryAgain()
 NO_KEYS: frozenset[bytes] = frozenset()
 
 
@@ -156,7 +156,7 @@ def test_replica_of_importing_primary_serves_asking_reads_only_if_readonly(
 def test_keyless_command_is_served_even_if_cluster_is_down() -> None:
     view = _view(None)
     view.is_healthy = False
-    assert route(view, RoutingRequest(()), _fail_on_key_lookup) == Serve(None)
+    assert route(view, RoutingRequest(()), _fail_on_key_lookup) == ServeLocally(None)
 
 
 def test_routing_reports_unassigned_slot_then_crossslot_then_clusterdown() -> None:
@@ -187,7 +187,7 @@ DOWN, READS_ONLY = (
         (False, True, RoutingRequest((KEY_1,), is_write=True), DOWN),
         (True, True, RoutingRequest((KEY_1,)), SERVE),
         (True, True, RoutingRequest((KEY_1,), is_write=True), READS_ONLY),
-        (True, True, RoutingRequest((KEY_1,), is_queued_write=True), SERVE),
+        (True, True, RoutingRequest((KEY_1,), has_queued_write=True), SERVE),
         (False, True, RoutingRequest((KEY_1,), is_pubsub_shard=True), SERVE),
         (True, False, RoutingRequest((KEY_1,), is_pubsub_shard=True), DOWN),
     ],
@@ -232,7 +232,7 @@ def test_shard_channels_are_served_by_source_until_slot_has_moved() -> None:
 
 
 def test_replica_redirects_exec_with_queued_writes() -> None:
-    request = RoutingRequest((KEY_1,), is_queued_write=True)
+    request = RoutingRequest((KEY_1,), has_queued_write=True)
     assert (
         route(_view(PRIMARY, replica=True), request, _fail_on_key_lookup, is_readonly=True)
         == MOVED_TO_PRIMARY
@@ -273,12 +273,12 @@ KEY_A, KEY_B, KEY_C = b"a", b"b", b"c"
 @pytest.mark.parametrize(
     ("owners", "marks", "present", "decision"),
     [
-        ((ME, ME, ME), {}, "", Serve(key_slot(KEY_A))),
+        ((ME, ME, ME), {}, "", ServeLocally(key_slot(KEY_A))),
         ((PEER, PEER, PEER), {}, "", Moved(key_slot(KEY_A), PEER)),
         ((ME, ME, PEER), {}, "", CrossSlot()),
         ((PEER, PEER, "another"), {}, "", CrossSlot()),
         ((ME, None, ME), {}, "", ClusterDown(DownReason.SLOT_UNASSIGNED)),
-        ((ME, ME, ME), {KEY_B: PEER}, "abc", Serve(key_slot(KEY_A))),
+        ((ME, ME, ME), {KEY_B: PEER}, "abc", ServeLocally(key_slot(KEY_A))),
         ((ME, ME, ME), {KEY_B: PEER}, "ac", TryAgain()),
     ],
 )

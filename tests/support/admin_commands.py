@@ -13,9 +13,9 @@ from attrs import frozen
 
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.local.bootstrap import running
+from clustrio.tools.local.bootstrap import running_nodes
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
 
 from .forked import run_command
@@ -79,7 +79,7 @@ def run_admin(*args: object, extra: Mapping[str, str] | None = None, stdin: str 
 def unconfigured_nodes(kind: str, count: int) -> Iterator[list[Node]]:
     """Start nodes that haven't joined a cluster."""
     clustrio = count if kind == "clustrio" else 0
-    with running(clustrio, count - clustrio, formed=False) as nodes:
+    with running_nodes(clustrio, count - clustrio, formed=False) as nodes:
         yield nodes
 
 
@@ -106,7 +106,7 @@ def new_cluster(
         node_timeout_ms=node_timeout_ms,
         seed=1,
         options={"appendonly": "yes", "appendfsync": "always"} if is_durable else None,
-        _internal=NO_RELAY,
+        _internal=NO_RELAY_OPTIONS,
     )
 
 

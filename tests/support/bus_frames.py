@@ -10,7 +10,7 @@ from attrs import evolve
 
 from clustrio.gossip import limits, messages
 from clustrio.gossip.wire import BadPacketReason, encode
-from clustrio.slots.history import Tip
+from clustrio.slots.history import BranchTip
 
 DATA = Path(__file__).parent.parent / "data" / "wire"
 GOLDEN_FRAME_FIELDS: dict[str, dict[str, Any]] = json.loads((DATA / "index.json").read_text())
@@ -22,7 +22,7 @@ HEADER = messages.Header(
     sender=ID_A,
     current_epoch=limits.MAX_EPOCH,
     config_epoch=7,
-    offset=limits.MAX_REPLICATION_OFFSET,
+    replication_offset=limits.MAX_REPLICATION_OFFSET,
     port=6379,
     cport=16379,
     flags=messages.NodeFlag.REPLICA | messages.NodeFlag.MYSELF | 0x8000,
@@ -45,7 +45,7 @@ EXTENSIONS = (
     messages.HumanNodename("shard_1/left"),
     messages.ForgottenNode(ID_C, 60),
     messages.ShardId(ID_B),
-    messages.DataTip(Tip(7, 2, 900, "0123456789abcdef"), True),
+    messages.HistoryTipExtension(BranchTip(7, 2, 900, "0123456789abcdef"), True),
     messages.UnknownExtension(9, b""),
     messages.UnknownExtension(500, b"12345678"),
 )

@@ -20,23 +20,23 @@ class SilentBus:
         #: Pending DNS lookups: the callback for each hostname.
         self.pending_lookups: dict[str, Callable[[str], None]] = {}
 
-    def save(self, stored: StoredCluster, must_sync: bool) -> None:
+    def save_nodes_conf(self, stored: StoredCluster, must_sync: bool) -> None:
         self.saved.append((stored, must_sync))
 
-    def try_to_save(self, stored: StoredCluster, must_sync: bool) -> str:
-        self.save(stored, must_sync)
+    def try_save_nodes_conf(self, stored: StoredCluster, must_sync: bool) -> str:
+        self.save_nodes_conf(stored, must_sync)
         return ""
 
     def send(self, order: Send) -> None:
         """Discard the packet."""
 
-    def link(self, order: LinkAction) -> None:
+    def apply_link_action(self, order: LinkAction) -> None:
         """Do nothing, because there are no peers to connect to."""
 
     def flush(self) -> None:
         """Do nothing, because no packets are buffered."""
 
-    def look_up(self, host: str, then: Callable[[str], None]) -> None:
+    def resolve_hostname(self, host: str, then: Callable[[str], None]) -> None:
         self.pending_lookups[host] = then
 
     def buffered_bytes_by_link(self) -> dict[int, int]:
@@ -47,7 +47,7 @@ def node_serving_slots(slots: Iterable[int]) -> MemoryNode:
     """Return a node of a healthy cluster that serves `slots`. The other slots are unassigned."""
     node = MemoryNode(cluster_enabled="yes", cluster_require_full_coverage="no")
     machine = node.machine
-    cluster = machine.join(SilentBus(), None)
+    cluster = machine.enable_cluster_mode(SilentBus(), None)
     assert node.call("CLUSTER", "ADDSLOTS", *slots) == "OK"
     for _ in range(100):
         machine.clock.now_ms += 100

@@ -41,8 +41,8 @@ def sample_dictionary(variant: int = 0) -> bytes:
 
 def force_compression(codec: Codec) -> Codec:
     """Set up a codec so that it compresses every value that a store can compress."""
-    assert codec.adopt(sample_dictionary())
-    codec.is_forced, codec.thaw_below_bytes = True, 1 << 62
+    assert codec.set_dictionary(sample_dictionary())
+    codec.compresses_everything, codec.decompress_below_bytes = True, 1 << 62
     return codec
 
 
@@ -88,7 +88,7 @@ class ForcedCompressionPatch:
         unpacked = keyspace.packer._unpacked_keys
         while unpacked:
             (store, key), _ = unpacked.popitem(last=False)
-            store.pack(key)
+            store.pack_value_inline(key)
         positions = self._positions.setdefault(keyspace, {})
         for database in keyspace.existing_databases():
             position = positions.get(database.index, 0)

@@ -12,7 +12,7 @@ class SocketPairClient:
 
     def __init__(self, plane: DataPlane) -> None:
         ours, self.socket = sockets.open_pair()
-        self.session = plane.add(ours)
+        self.session = plane.add_client(ours)
         self.socket.setblocking(False)
 
     def send(self, data: bytes) -> None:
@@ -32,7 +32,7 @@ class SocketPairClient:
 
 
 def run_pass(plane: DataPlane) -> None:
-    if plane.machine.loop.thread_io_counts:
+    if plane.machine.request_loop.thread_io_counts:
         plane.serve_until(monotonic_ns() + 10**9)
     else:
-        plane.serve(plane.poller.poll(0))
+        plane.run_one_pass(plane.poller.poll(0))

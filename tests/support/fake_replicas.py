@@ -16,13 +16,13 @@ def attach_replica(
     client = node.connect()
     assert client.call("REPLCONF", "listening-port", port) == "OK"
     assert client.call("REPLCONF", "capa", "eof", "capa", "psync2") == "OK"
-    client.receive(("PSYNC", "?", "-1"))
+    client.send_undecoded(("PSYNC", "?", "-1"))
     peer = node.machine.replication.replicas[-1]
     assert peer.state is ReplicaState.WAITS_FOR_SNAPSHOT
     if online:
         node.machine.replication.start_snapshot([peer])
         peer.state = ReplicaState.WAITS_FOR_ACK
-        client.receive(("REPLCONF", "ACK", 0))
+        client.send_undecoded(("REPLCONF", "ACK", 0))
         assert peer.is_online
         take_outbox_bytes(client)
     return client, peer
@@ -33,7 +33,7 @@ def make_synced_replica(node: MemoryNode, offset: int) -> Replication:
     primary.
     """
     replication = node.machine.replication
-    replication.follow("10.0.0.1", 7000)
+    replication.replicate_from("10.0.0.1", 7000)
     replication.on_full_sync(FullResync(b"e" * 40, offset))
     replication.on_link_state(LinkState.CONNECTED)
     return replication

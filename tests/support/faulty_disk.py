@@ -25,11 +25,15 @@ class FaultyDisk(Disk):
         self.first_faulty_operation: Final = at
         self.fault: Final = fault
         self.times: Final = times
-        self.count = 0
+        self.operation_count = 0
 
     def _count_and_check_fault(self) -> bool:
-        self.count += 1
-        return self.first_faulty_operation <= self.count < self.first_faulty_operation + self.times
+        self.operation_count += 1
+        return (
+            self.first_faulty_operation
+            <= self.operation_count
+            < self.first_faulty_operation + self.times
+        )
 
     def kill(self) -> None:
         """Kill this process, as a crash would."""

@@ -81,18 +81,18 @@ class Story:
         name, subcommand, *arguments = names
         sim = self.world.sims[name]
         before = len(self.world.event_log)
-        answer = sim.command(self.request(subcommand, arguments))
+        answer = sim.run_command(self.parse_request(subcommand, arguments))
         lines = [
-            answer.text
+            answer.error_message
             if isinstance(answer, commands.Refused)
             else "ok"
             if answer.value is None
             else str(answer.value)
         ]
-        lines += self.lines(before, self.world.now, {})
+        lines += self.event_lines(before, self.world.now, {})
         return "\n".join(lines)
 
-    def request(self, subcommand: str, arguments: list[str]) -> commands.Request:
+    def parse_request(self, subcommand: str, arguments: list[str]) -> commands.Request:
         node = id_of(arguments[-1]) if arguments else ""
         match subcommand:
             case "meet":
@@ -119,22 +119,22 @@ class Story:
             "count-failure-reports": lambda: commands.CountFailureReports(node),
             "claim-key-slots": commands.ClaimSlotsWithKeys,
             "close-on-drop": lambda: commands.CloseLinkOnPacketDrop(True),
-            "kill-links": lambda: commands.KillLinks(node, to_node=arguments[0] != "from"),
+            "kill-links": lambda: commands.KillLinks(node, kills_outbound=arguments[0] != "from"),
         }
         return make[subcommand]()
 
     def on_flood(self, names: list[str], options: dict[str, str]) -> str:
         sim, before = self.world.sims[names[0]], len(self.world.event_log)
         for number in range(int(names[1])):
-            sim.command(commands.MeetNode(f"10.1.{number // 200}.{number % 200}", 6379, 16_379))
-        return self.lines(before, self.world.now, {})[-1]
+            sim.run_command(commands.MeetNode(f"10.1.{number // 200}.{number % 200}", 6379, 16_379))
+        return self.event_lines(before, self.world.now, {})[-1]
 
     def on_set(self, names: list[str], options: dict[str, str]) -> str:
         self.world.sims[names[0]].configure(**_parse_options(options))
         return "ok"
 
     def on_tag(self, names: list[str], options: dict[str, str]) -> str:
-        self.world.sims[names[0]].core.state.cluster_tag = int(names[1])
+        self.world.sims[names[0]].core.state.cluster_id_hash = int(names[1])
         return "ok"
 
     def on_data(self, names: list[str], options: dict[str, str]) -> str:
@@ -170,16 +170,16 @@ class Story:
             link_id = 10_000
         elif options.get("link"):
             known = state.nodes[id_of(options["link"])]
-            assert known.link is not None
-            link_id = known.link.link_id
-        elif node is not None and node.inbound is not None:
-            link_id = node.inbound.link_id
+            assert known.outbound_link is not None
+            link_id = known.outbound_link.link_id
+        elif node is not None and node.inbound_link is not None:
+            link_id = node.inbound_link.link_id
         else:
             link_id = sim.next_inbound_link_id
             sim.next_inbound_link_id -= 1
             sim.receive(LinkAccepted(link_id, options.get("from", "10.9.9.9"), sim.ip))
         sim.receive(MessageReceived(link_id, message))
-        return "\n".join(self.lines(before, self.world.now, {})) or "nothing"
+        return "\n".join(self.event_lines(before, self.world.now, {})) or "nothing"
 
     def forge(
         self, sender: str, kind: str, rest: list[str], options: dict[str, str]
@@ -193,7 +193,7 @@ class Story:
                 config_epoch=shown.config_epoch,
                 slots=shown.slots,
                 replica_of=state.myself.replica_of,
-                offset=self.world.sims[sender].own_offset,
+                replication_offset=self.world.sims[sender].own_offset,
             )
         if "ip" in options:
             head = attrs.evolve(head, ip=options["ip"])
@@ -236,7 +236,7 @@ class Story:
     def on_run(self, names: list[str], options: dict[str, str]) -> str:
         before, start = len(self.world.event_log), self.world.now
         self.world.run(int(names[0]))
-        return "\n".join(self.lines(before, start, options)) or "nothing"
+        return "\n".join(self.event_lines(before, start, options)) or "nothing"
 
     def on_show(self, names: list[str], options: dict[str, str]) -> str:
         sim = self.world.sims[names[0]]
@@ -257,7 +257,7 @@ class Story:
 
     # ---- printing ----
 
-    def lines(self, before: int, start: int, options: dict[str, str]) -> list[str]:
+    def event_lines(self, before: int, start: int, options: dict[str, str]) -> list[str]:
         only = tuple(filter(None, options.get("only", "").split(",")))
         hidden = HIDDEN_EVENTS + tuple(filter(None, options.get("but", "").split(",")))
         found = []

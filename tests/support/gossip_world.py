@@ -19,7 +19,7 @@ from clustrio.gossip.heartbeat import TICK_MS
 from clustrio.gossip.inputs import ConfigChanged, MessageReceived
 from clustrio.gossip.messages import NO_SLOTS, Header, Message, NodeFlag
 from clustrio.gossip.nodes_conf import StoredCluster, StoredNode
-from clustrio.gossip.outputs import Change
+from clustrio.gossip.outputs import NodeStateChange
 from clustrio.gossip.state import Node
 from clustrio.tools.laboratory.sim.clock import Clocks
 from clustrio.tools.laboratory.sim.data import DataChange, Dataset
@@ -56,7 +56,7 @@ class SimNode(Process):
     set.
     """
 
-    changes: list[Change] = field(factory=list, init=False)
+    changes: list[NodeStateChange] = field(factory=list, init=False)
     sent: list[tuple[int, str, Message]] = field(factory=list, init=False)
 
     def rng(self) -> random.Random:
@@ -72,7 +72,7 @@ class SimNode(Process):
 
     def receive_from(self, sender: str, message: Message) -> None:
         """Deliver a message over this node's outbound link to `sender`."""
-        link = self.view_of(sender).link
+        link = self.view_of(sender).outbound_link
         assert link is not None
         self.receive(MessageReceived(link.link_id, message))
 
@@ -82,37 +82,37 @@ class SimNode(Process):
         return attrs.evolve(own, **fields)  # type: ignore[arg-type]
 
     def run_command_ok(self, request: Request) -> None:
-        answer = self.command(request)
+        answer = self.run_command(request)
         assert isinstance(answer, Done), answer
 
     def configure(self, **options: object) -> None:
         self.config = attrs.evolve(self.config, **options)  # type: ignore[arg-type]
         self.receive(ConfigChanged(self.config))
 
-    def apply(self, change: Change) -> None:
+    def apply_change(self, change: NodeStateChange) -> None:
         self.changes.append(change)
         super().apply(change)
 
     @property
     def own_offset(self) -> int:
-        return self.offset()
+        return self.replication_offset()
 
     @own_offset.setter
     def own_offset(self, offset: int) -> None:
         missing = offset - self.data.offset
         if missing < 0:
             self.data.log.clear()
-            self.data.start = offset
+            self.data.start_offset = offset
         self.data.log += [DataChange(self.world.queue.now, 0)] * missing
 
     @property
     def keys(self) -> dict[int, int]:
         """The number of keys in each slot."""
-        return {slot: len(writes) for slot, writes in self.data.slots.items()}
+        return {slot: len(writes) for slot, writes in self.data.writes_by_slot.items()}
 
     @keys.setter
     def keys(self, counts: dict[int, int]) -> None:
-        self.data.slots = {slot: set(range(count)) for slot, count in counts.items()}
+        self.data.writes_by_slot = {slot: set(range(count)) for slot, count in counts.items()}
 
 
 #: Pickled results of `World.cluster`, by arguments. Unpickling is much faster than forming a
@@ -177,7 +177,7 @@ class World:
             index, name, ip, self.simulated, config, Clocks(0, 0), disk, data, id_of(name)
         )
         self.sims[name] = sim
-        self.simulated.add(sim)
+        self.simulated.add_process(sim)
         self.start(name)
         return sim
 
@@ -221,7 +221,7 @@ class World:
         # Run for longer than a primary waits before it reports `cluster_state:ok`.
         self.run(3_000 + min(self.sims[names[0]].config.node_timeout_ms, 5_000))
         assert all(sim.core.state.is_ok for sim in self.sims.values()), "the cluster did not form"
-        self.simulated.record.clear()
+        self.simulated.event_trace.clear()
         return self
 
     # ---- time ----
@@ -269,7 +269,7 @@ class World:
 
     def move(self, name: str, ip: str) -> None:
         """A node gets another address."""
-        self.simulated.move(self.sims[name], ip)
+        self.simulated.change_address(self.sims[name], ip)
 
     def cut(self, *names: str) -> None:
         """Separates these nodes from all others."""
@@ -299,7 +299,9 @@ class World:
     def event_log(self) -> list[tuple[int, str, Event]]:
         """All recorded events, as (time, node name, event)."""
         processes = self.simulated.processes
-        return [(at, processes[index].name, event) for at, index, event in self.simulated.record]
+        return [
+            (at, processes[index].name, event) for at, index, event in self.simulated.event_trace
+        ]
 
     def events(self, kind: type | None = None, name: str | None = None) -> list[Event]:
         return [
@@ -311,7 +313,7 @@ class World:
     def live_nodes(self) -> list[SimNode]:
         return [sim for sim in self.sims.values() if sim.is_responsive]
 
-    def owner(self, slot: int) -> set[str]:
+    def perceived_owners(self, slot: int) -> set[str]:
         """Return the names of the slot's owner according to each live node."""
         found = set()
         for sim in self.live_nodes():

@@ -1,8 +1,14 @@
 """Sample data histories, and the replication handshake that exchanges them."""
 
 from clustrio.node.persistence.stored_history import HistoryRecord
-from clustrio.node.replication.replica import Handshake, HandshakeStep, ReplicaInfo
-from clustrio.slots.history import OPEN_OFFSET, START_COUNT_MAX, TIPS_MAX, History, Tip
+from clustrio.node.replication.replica import Handshake, HandshakeStep, ReplicaHandshakeParams
+from clustrio.slots.history import (
+    BRANCH_TIPS_MAX,
+    PRIMARY_START_COUNT_MAX,
+    UNFINISHED_BRANCH_OFFSET,
+    BranchTip,
+    History,
+)
 
 from .raw import encode_command
 
@@ -15,13 +21,13 @@ def encode_request(*args: str) -> bytes:
 
 def handshake_with_history_reply(reply: bytes, history: History | None) -> tuple[Handshake, object]:
     """Run a cluster node's handshake up to the reply to REPLCONF history. Also return its PSYNC."""
-    me = ReplicaInfo(None, None, 7001, None, "e" * 40, history=history)
+    me = ReplicaHandshakeParams(None, None, 7001, None, "e" * 40, history=history)
     handshake = Handshake(me, (OLD_REPLID, 700))
-    handshake.begin()
+    handshake.start_offset()
     sent = handshake.on_line(b"+PONG")
     assert isinstance(sent, bytes)
     assert sent.endswith(encode_request("REPLCONF", "history", f"{OLD_REPLID.decode()}:700"))
-    while handshake.step is not HandshakeStep.HISTORY:
+    while handshake.current_step is not HandshakeStep.HISTORY:
         handshake.on_line(b"+OK")
     return handshake, handshake.on_line(reply)
 
@@ -31,7 +37,12 @@ LONGEST_RECORD = HistoryRecord(
     "z" * 40,
     10**18 - 1,
     tuple(
-        Tip(OPEN_OFFSET, START_COUNT_MAX, OPEN_OFFSET - n, f"{n:016x}")
-        for n in reversed(range(TIPS_MAX))
+        BranchTip(
+            UNFINISHED_BRANCH_OFFSET,
+            PRIMARY_START_COUNT_MAX,
+            UNFINISHED_BRANCH_OFFSET - n,
+            f"{n:016x}",
+        )
+        for n in reversed(range(BRANCH_TIPS_MAX))
     ),
 )

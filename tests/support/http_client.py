@@ -28,14 +28,14 @@ class FakeHttpClient:
         self.has_ended = True
 
     def send(self, data: bytes) -> bytes:
-        return self.connection.receive(self.session, data)
+        return self.connection.process_input(self.session, data)
 
     def proceed(self) -> bytes:
-        return self.connection.proceed(self.session)
+        return self.connection.run_backlog(self.session)
 
     def wait(self, milliseconds: int) -> bool:
         """Advance the clock, and return whether the connection is still open."""
         self.node.clock.monotonic_ms += milliseconds
         self.node.advance(milliseconds)
         self.connection.enforce_timeouts(self.session)
-        return not self.session.close_now
+        return not self.session.is_closing_now

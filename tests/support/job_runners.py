@@ -5,7 +5,12 @@ from typing import Any
 
 from clustrio.extension import Error
 from clustrio.node.dispatch.session import Session
-from clustrio.node.extensions.work import DoneCallback, ShardRequest, SuspendedCommands, ThreadJob
+from clustrio.node.extensions.work import (
+    AllShardsRequest,
+    DoneCallback,
+    SuspendedCommands,
+    ThreadJob,
+)
 
 from .memory_node import CommandArg, Failure, MemoryClient, MemoryNode
 
@@ -18,10 +23,12 @@ class InMemoryShard(MemoryNode):
     def __init__(self, others: "list[InMemoryShard]", cluster_enabled: str = "yes") -> None:
         super().__init__(cluster_enabled=cluster_enabled)
         self._others, self.is_down = others, False
-        self._jobs: list[tuple[ThreadJob | ShardRequest, DoneCallback]] = []
-        self.machine.parts[SuspendedCommands].connect(self)
+        self._jobs: list[tuple[ThreadJob | AllShardsRequest, DoneCallback]] = []
+        self.machine.parts[SuspendedCommands].set_executor(self)
 
-    def begin(self, session: Session, job: ThreadJob | ShardRequest, done: DoneCallback) -> None:
+    def start_offset(
+        self, session: Session, job: ThreadJob | AllShardsRequest, done: DoneCallback
+    ) -> None:
         """Called by the node."""
         self._jobs.append((job, done))
 
@@ -39,12 +46,12 @@ class InMemoryShard(MemoryNode):
                 done([each.handle_shard_request(job) for each in self._others], None)
         return (replies or client.take_pushed())[0]
 
-    def handle_shard_request(self, request: ShardRequest) -> Any:
+    def handle_shard_request(self, request: AllShardsRequest) -> Any:
         if self.is_down:
             return _NO_RESPONSE_ERROR
         client = self.connect()
         client.call("HELLO", 3)
-        reply = self.call_and_wait(*request.words, client=client)
+        reply = self.call_and_wait(*request.args, client=client)
         assert not isinstance(reply, Failure), reply
         return reply
 
@@ -55,12 +62,14 @@ class ManualJobRunner:
     def __init__(self) -> None:
         self.jobs: list[Callable[[], None]] = []
 
-    def begin(self, session: Session, job: ThreadJob | ShardRequest, done: DoneCallback) -> None:
+    def start_offset(
+        self, session: Session, job: ThreadJob | AllShardsRequest, done: DoneCallback
+    ) -> None:
         assert isinstance(job, ThreadJob)
         self.jobs.append(lambda: done(job.function(*job.arguments), None))
 
 
 def install_manual_job_runner(node: MemoryNode) -> ManualJobRunner:
     runner = ManualJobRunner()
-    node.machine.parts[SuspendedCommands].connect(runner)
+    node.machine.parts[SuspendedCommands].set_executor(runner)
     return runner

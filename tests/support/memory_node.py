@@ -62,7 +62,7 @@ class MemoryClock(Clock):
 class MemoryProcess:
     """A stub for the process of an in-memory node. Tests can replace its functions."""
 
-    process_id = total_memory_bytes = startup_bytes = 0
+    process_id = total_memory_bytes = startup_memory_bytes = 0
     executable = system_name = polling_api = boot_id = ""
     compiler_version = "0.0.0"
 
@@ -87,12 +87,12 @@ class MemoryFiles:
         self.start_background_save: Callable[[], bool] = nothing.start_background_save
         self.start_rewrite: Callable[[], bool] = nothing.start_rewrite
         self.reload_aof: Callable[[], bool] = nothing.reload_aof
-        self.reload: Callable[[bool, bool, bool], bool] = nothing.reload
+        self.reload_snapshot: Callable[[bool, bool, bool], bool] = nothing.reload_snapshot
         self.prepare_shutdown: Callable[[bool | None, bool], bool] = nothing.prepare_shutdown
         self.stop_saving: Callable[[], None] = nothing.stop_saving
         self.flush_aof: Callable[[], None] = nothing.flush_aof
         self.sync_aof: Callable[[], bool] = nothing.sync_aof
-        self.aof_position: Callable[[], int] = nothing.aof_position
+        self.aof_total_appended_bytes: Callable[[], int] = nothing.aof_total_appended_bytes
         self.aof_buffer_bytes: Callable[[], int] = nothing.aof_buffer_bytes
 
 
@@ -116,7 +116,7 @@ class MemoryClient:
 
     def __init__(self, machine: Machine, address: str) -> None:
         self.machine = machine
-        self.session: Session = machine.connect(address, "127.0.0.1:6379")
+        self.session: Session = machine.connect_client(address, "127.0.0.1:6379")
 
     def call(self, *args: CommandArg) -> DecodedReply:
         """Send one command; return its reply."""
@@ -128,12 +128,12 @@ class MemoryClient:
         """Send commands as a pipeline, and return the decoded replies that are available
         immediately.
         """
-        return decode_replies(self.receive(*commands))
+        return decode_replies(self.send_undecoded(*commands))
 
-    def receive(self, *commands: Sequence[CommandArg]) -> bytes:
+    def send_undecoded(self, *commands: Sequence[CommandArg]) -> bytes:
         """Send commands as a pipeline, and return the replies as raw bytes."""
         data = b"".join(encode_command([*map(as_bytes, args)]) for args in commands)
-        return self.machine.receive(self.session, data)
+        return self.machine.process_input(self.session, data)
 
     def take_pushed(self) -> list[DecodedReply]:
         """Return and clear the decoded messages that were sent outside the request-reply cycle."""
@@ -145,7 +145,7 @@ class MemoryNode(MemoryClient):
     tests advance its clock.
     """
 
-    interest = ConsumerInterest(misses=True)
+    interest = ConsumerInterest(wants_opt_in_events=True)
 
     def __init__(self, **settings: str | int) -> None:
         config = Config()
@@ -159,7 +159,7 @@ class MemoryNode(MemoryClient):
         stop_on_failed_assertions(machine.observers)
         super().__init__(machine, "127.0.0.1:50000")
         self.files = MemoryFiles()
-        machine.persistence.connect(self.files)
+        machine.persistence.set_data_files(self.files)
         self._clients = 1
         self.set_effect_recording(True)
 
@@ -187,7 +187,7 @@ class MemoryNode(MemoryClient):
             effects.add_consumer(self)
         else:
             effects.remove_consumer(self)
-        self.machine.gate.set_required("test", enabled)
+        self.machine.gate.set_required_for_all("test", enabled)
 
     def advance(self, milliseconds: int) -> None:
         """Advance the clock without running background work such as active expiration."""
@@ -218,10 +218,10 @@ class MemoryNode(MemoryClient):
         batches = self.take_batches()
         propagated = [list(command.args) for batch in batches for command in batch.commands]
         events = [
-            (event.kind, event.name, event.key)
+            (event.event_class, event.name, event.key)
             for batch in batches
             for event in batch.events
-            if event.kind not in OPT_IN_EVENT_CLASSES
+            if event.event_class not in OPT_IN_EVENT_CLASSES
         ]
         return propagated, events
 

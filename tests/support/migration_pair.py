@@ -8,7 +8,7 @@ from clustrio.gossip.inputs import ConfigChanged
 from clustrio.gossip.limits import MAX_EPOCH
 from clustrio.gossip.messages import NodeFlag
 from clustrio.gossip.state import Node
-from clustrio.node.migration.coordinator import SlotMigration
+from clustrio.node.migration.coordinator import SlotMigrationCoordinator
 from clustrio.node.migration.exports import SlotExport
 from clustrio.node.migration.jobs import MigrationDirection, SlotMigrationJob
 
@@ -30,18 +30,18 @@ class ClusteredNode(MemoryNode):
             # Advance the random generator, or all nodes would get the same ID.
             self.machine.rng.getrandbits(160)
         self.bus = SilentBus()
-        self.cluster = self.machine.join(self.bus, None)
-        self.migration = self.machine.parts[SlotMigration]
+        self.cluster = self.machine.enable_cluster_mode(self.bus, None)
+        self.migration = self.machine.parts[SlotMigrationCoordinator]
         self.requested_jobs: list[SlotMigrationJob] = []
-        self.migration.connect(self)
+        self.migration.set_transport(self)
 
-    def begin(self, job: SlotMigrationJob) -> None:
+    def start_offset(self, job: SlotMigrationJob) -> None:
         """Record the job without running it, because the test drives the migration."""
         self.requested_jobs.append(job)
 
     @property
     def id(self) -> str:
-        return self.cluster.view.my_id
+        return self.cluster.routing_state.my_id
 
     def add_peer(self, other: "ClusteredNode", slots: range) -> None:
         """Add `other` to this node's view as a primary that owns `slots` and endorses every
@@ -54,20 +54,20 @@ class ClusteredNode(MemoryNode):
             ip="127.0.0.1",
             port=7000,
             cport=17000,
-            endorsed_in_epoch=MAX_EPOCH,
+            endorsed_us_in_epoch=MAX_EPOCH,
         )
         state.nodes[node.node_id] = node
         state.assign_slots(sum(1 << slot for slot in slots), node)
-        self.cluster.view.table.assign_all(slots, node.node_id)
+        self.cluster.routing_state.table.assign_all(slots, node.node_id)
 
     def serve(self) -> None:
         """Enter SERVING without waiting for a majority, even if the clock has just jumped."""
-        self.cluster.step(ConfigChanged(self.cluster.core.config))
+        self.cluster.process_bus_input(ConfigChanged(self.cluster.core.config))
         skip_startup_delay(self.cluster.core.state, self.machine.clock.monotonic_ms)
-        self.cluster.step(ConfigChanged(self.cluster.core.config))
+        self.cluster.process_bus_input(ConfigChanged(self.cluster.core.config))
 
     def last_job(self, operation: MigrationDirection) -> SlotMigrationJob:
-        return next(job for job in self.migration.log.jobs if job.operation is operation)
+        return next(job for job in self.migration.job_log.jobs if job.direction is operation)
 
 
 class MigrationPair:
@@ -82,7 +82,7 @@ class MigrationPair:
             (self.a, SLOTS_OF_A, self.b, rest),
             (self.b, rest, self.a, SLOTS_OF_A),
         ):
-            node.cluster.command(ask.AddSlots(tuple(own)))
+            node.cluster.run_command(ask.AddSlots(tuple(own)))
             node.add_peer(other, others)
             node.serve()
             node.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
@@ -94,7 +94,7 @@ class MigrationPair:
         """Send a CLUSTER SYNCSLOTS subcommand from the source to the target."""
         return self.link.call("CLUSTER", "SYNCSLOTS", *args)
 
-    def begin(self, first: int = 0, last: int = 99) -> None:
+    def start_offset(self, first: int = 0, last: int = 99) -> None:
         """Run CLUSTER MIGRATESLOTS on the source, and establish the migration on the target."""
         args = ("SLOTSRANGE", first, last, "NODE", self.b.id)
         assert self.a.call("CLUSTER", "MIGRATESLOTS", *args) == "OK"
@@ -122,7 +122,7 @@ class MigrationPair:
         slots.
         """
         epoch = self.send_syncslots("PREPARE")
-        assert self.a.migration.close_slots(self.job)
+        assert self.a.migration.pause_slot_requests(self.job)
         self.send_all_chunks()
         self.a.migration.grant_handover(self.job, 5000)
         assert self.send_syncslots("FINISH", epoch) == "OK"
@@ -144,7 +144,7 @@ def pair_with_keys_sent() -> MigrationPair:
     """
     pair = MigrationPair()
     add_migrating_keys(pair.a, 10)
-    pair.begin()
+    pair.start_offset()
     pair.send_all_chunks()
     return pair
 

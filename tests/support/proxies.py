@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 
 PROXY_COMMAND = (sys.executable, "-m", "clustrio.tools", "proxy")
 SERVER_KINDS = ("clustrio", pytest.param("redis-server", marks=pytest.mark.redis_server))
@@ -45,5 +45,5 @@ def start_cluster(kind: str, replicas: int, node_timeout_ms: int) -> LocalCluste
         replicas,
         server=None if kind == "clustrio" else kind,
         node_timeout_ms=node_timeout_ms,
-        _internal=NO_RELAY,
+        _internal=NO_RELAY_OPTIONS,
     )

@@ -10,7 +10,7 @@ from clustrio.tools.dev.gen import command_table, write_or_check
 def test_generated_command_table_is_up_to_date() -> None:
     page = command_table.README_PATH.read_text()
     assert command_table.updated_readme(page) == page
-    assert command_table.table() in page
+    assert command_table.markdown_table() in page
 
 
 def test_generator_check_option_detects_stale_file(

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from clustrio.tools.dev.conformance.__main__ import main
-from clustrio.tools.dev.conformance.left_out import Exclusions, read_exclusions
+from clustrio.tools.dev.conformance.exclusions import Exclusions, read_exclusions
 from clustrio.tools.dev.conformance.suite import parse_runner_output
 
 #: Imitates the output of Redis' test runner, and runs the server from the same path as the real

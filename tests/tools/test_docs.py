@@ -14,7 +14,7 @@ from clustrio.tools.dev import REPOSITORY_ROOT
 from clustrio.tools.dev.docs import classes, commands
 from clustrio.tools.dev.docs.__main__ import write_pages
 from clustrio.tools.dev.docs.collect import format_parameters_as_list
-from clustrio.tools.dev.docs.examples import read_examples, transcript
+from clustrio.tools.dev.docs.examples import read_examples, record_transcript
 from clustrio.tools.dev.docs.status import Navigation, page_statuses
 from clustrio.tools.dev.gen import differences
 from clustrio.tools.laboratory.chaos import plan
@@ -57,7 +57,7 @@ def test_docs_list_conformance_exclusions_as_differences_unless_internal() -> No
         {topic = "internal", why = "this inspects a hash table"},
         {why = "`PING` differs"},
     ]"""
-    assert differences.sections(exclusions) == (
+    assert differences.format_topic_sections(exclusions) == (
         "### Other\n\n* `PING` differs.\n\n### Scripts\n\n* There is no debugger."
     )
 
@@ -97,13 +97,13 @@ def test_docs_transcript_shows_real_replies_and_rejects_unexpected_ones() -> Non
     with start_clustrio() as server:
         variables = {"$port1": str(server.port)}
         steps = ["RPUSH jobs a", "LRANGE jobs 0 0", "@other ECHO $reply.1", "! INCR jobs"]
-        assert transcript(steps, variables).splitlines()[1:-2] == [
+        assert record_transcript(steps, variables).splitlines()[1:-2] == [
             *("> RPUSH jobs a", "(integer) 1", "> LRANGE jobs 0 0", '1) "a"'),
             *("another client> ECHO a", '"a"', "> INCR jobs"),
         ]
         for wrong in ("GET", "! GET jobs"):
             with pytest.raises(SystemExit, match="unexpected reply"):
-                transcript([wrong], variables)
+                record_transcript([wrong], variables)
 
 
 def test_error_reference_lists_only_errors_that_exist() -> None:

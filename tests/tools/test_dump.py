@@ -9,7 +9,7 @@ import pytest
 from clustrio.node.core import ListValue
 from clustrio.node.data.clock import Clock
 from clustrio.node.data.keyspace import Keyspace
-from clustrio.node.formats.rdb import RdbMetadata, write_snapshot
+from clustrio.node.formats.rdb import RdbMetadata, encode_snapshot_chunks
 from clustrio.tools.__main__ import main
 
 
@@ -22,7 +22,7 @@ def snapshot(tmp_path: Path) -> Path:
     first.set(b"odd\n\xff", b"1")
     second.set(b"list", ListValue([b"element"] * 20))
     path = tmp_path / "dump.rdb"
-    chunks = write_snapshot(keyspace, RdbMetadata(created_s=5), functions=[b"#!lua name=x"])
+    chunks = encode_snapshot_chunks(keyspace, RdbMetadata(created_s=5), functions=[b"#!lua name=x"])
     path.write_bytes(b"".join(chunks))
     return path
 

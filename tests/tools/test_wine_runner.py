@@ -34,7 +34,9 @@ def test_only_listed_test_failures_are_attributed_to_wine() -> None:
         f'<testcase file="tests\\a.py" name="{name}">{outcome}</testcase>'
         for name, outcome in cases.items()
     )
-    results = Results.parse(f"<suite>{report}</suite>", {"tests/a.py::test_known": "a gap"})
+    results = Results.from_junit_report(
+        f"<suite>{report}</suite>", {"tests/a.py::test_known": "a gap"}
+    )
     assert (results.passed, results.skipped) == (2, 1)
     assert results.unexplained_failures == ["tests/a.py::test_known_too"]
     assert results.wine_failures == {"a gap": 1}

@@ -9,7 +9,7 @@ from typing import Final
 
 from ...slots.planner.shape import MIN_VOTERS
 from .connection import Connection
-from .diagnosis import Problem, maybe_plan
+from .diagnosis import Problem, maybe_read_cluster_plan
 from .topology import Cluster
 
 _FAILOVER_SETTING_NAMES: Final = (
@@ -19,7 +19,7 @@ _FAILOVER_SETTING_NAMES: Final = (
     "cluster-durable",
 )
 #: With either setting enabled, a shard elects its primary without the other primaries' votes.
-_SHARD_ELECTION_SETTINGS: Final = ("cluster-replicas-vote", "cluster-durable")
+_IN_SHARD_ELECTION_SETTINGS: Final = ("cluster-replicas-vote", "cluster-durable")
 #: A cluster-node-timeout of at least this value is reported, because it delays failure detection.
 _SLOW_NODE_TIMEOUT_MS: Final = 10_000
 _SUGGESTED_NODE_TIMEOUT_MS: Final = 5_000
@@ -27,7 +27,7 @@ _SUGGESTED_NODE_TIMEOUT_MS: Final = 5_000
 
 def failover_advice(cluster: Cluster) -> list[Problem]:
     """Return advice on settings that would delay or prevent a failover, most serious first."""
-    settings = {node.name: read_settings(node.connection) for node in cluster.reachable}
+    settings = {node.name: read_settings(node.connection) for node in cluster.reachable_nodes}
     return [
         *_find_primaries_without_replica(cluster),
         *_find_failover_blockers(cluster, settings),
@@ -41,14 +41,14 @@ def elects_within_shard(connection: Connection) -> bool:
 
 
 def _elects_within_shard(settings: Mapping[str, str]) -> bool:
-    return any(settings.get(name) == "yes" for name in _SHARD_ELECTION_SETTINGS)
+    return any(settings.get(name) == "yes" for name in _IN_SHARD_ELECTION_SETTINGS)
 
 
 def read_settings(
     connection: Connection, names: Sequence[str] = _FAILOVER_SETTING_NAMES
 ) -> Mapping[str, str]:
     """Return a node's settings, omitting any that are unsupported or that the user can't read."""
-    replies = connection.replies([("CONFIG", "GET", name) for name in names])
+    replies = connection.call_pipeline([("CONFIG", "GET", name) for name in names])
     found = {}
     for name, reply in zip(names, replies, strict=True):
         if isinstance(reply, list | tuple) and len(reply) == 2 and isinstance(reply[1], bytes):
@@ -59,26 +59,28 @@ def read_settings(
 def _find_primaries_without_replica(cluster: Cluster) -> Iterator[Problem]:
     """Find primaries without a replica in a cluster that uses replicas and doesn't add its own."""
     # An unreachable node is reported as a problem, and may come back as the missing replica.
-    if not cluster.replicas or cluster.reachable != cluster.nodes:
+    if not cluster.replicas or cluster.reachable_nodes != cluster.nodes:
         return
-    if maybe_plan(cluster.reachable[0].connection) is not None:
+    if maybe_read_cluster_plan(cluster.reachable_nodes[0].connection) is not None:
         return
     for primary in cluster.primaries:
-        if primary.line.slots and not cluster.replicas_of(primary):
+        if primary.nodes_line.slots and not cluster.replicas_of(primary):
             text = f"{primary.name} has no replica, so no node can take over its slots if it fails"
-            hint = f"start a new node, and add it: {cluster.add_node_command(primary)}"
+            hint = f"start a new node, and add it: {cluster.add_node_command_line(primary)}"
             yield Problem("no-replica", text, (primary.name,), hint=hint)
 
 
 def _find_failover_blockers(
     cluster: Cluster, settings: Mapping[str, Mapping[str, str]]
 ) -> Iterator[Problem]:
-    primaries = [node for node in cluster.primaries if node.line.slots]
+    primaries = [node for node in cluster.primaries if node.nodes_line.slots]
     elect_within_shard = any(map(_elects_within_shard, settings.values()))
     if cluster.replicas and len(primaries) < MIN_VOTERS and not elect_within_shard:
         text = f"with fewer than {MIN_VOTERS} primaries, a failure leaves no majority, so a "
         text += "replica cannot fail over automatically"
-        hint = f"use at least {MIN_VOTERS} primaries; add each with: {cluster.add_node_command()}"
+        hint = (
+            f"use at least {MIN_VOTERS} primaries; add each with: {cluster.add_node_command_line()}"
+        )
         yield Problem("no-failover", text, hint=hint)
     elif cluster.replicas and len(cluster.nodes) < MIN_VOTERS:
         text = "there is no automatic failover, because one of two nodes is not a majority"
@@ -92,7 +94,9 @@ def _find_failover_blockers(
             text += "cluster-replica-no-failover is yes"
             # Change only this replica. Others may have the setting for a good reason.
             replica = cluster.find(replicas[0]).connection
-            hint = replica.cli_command("CONFIG", "SET", "cluster-replica-no-failover", "no")
+            hint = replica.hint_cli_command_line(
+                "CONFIG", "SET", "cluster-replica-no-failover", "no"
+            )
             yield Problem("no-failover", text, tuple(replicas), hint=hint)
 
 
@@ -108,7 +112,7 @@ def _find_slow_failover_settings(
         return
     longest = max(timeouts.values())
     slowest = tuple(name for name, timeout in timeouts.items() if timeout == longest)
-    hint = cluster.command("set-timeout", min(longest, _SUGGESTED_NODE_TIMEOUT_MS))
+    hint = cluster.hint_command_line("set-timeout", min(longest, _SUGGESTED_NODE_TIMEOUT_MS))
     if longest >= _SLOW_NODE_TIMEOUT_MS:
         text = f"if a primary stops responding, its keys are unavailable for {longest / 1000:g} s "
         text += "or longer, because cluster-node-timeout is that high"

@@ -10,14 +10,14 @@ from typing import Final
 from attrs import frozen
 
 from ...node.errors import CommandError
-from ...node.formats.rdb.errors import RefusedValueError
-from ...node.formats.rdb.metadata import SEARCH_COMMAND, check_metadata_command
+from ...node.formats.rdb.errors import UnsupportedModuleValueError
+from ...node.formats.rdb.metadata import SEARCH_METADATA_COMMAND, check_metadata_command
 from ...node.scripting.shebang import parse_library_shebang
 from .connection import Connection
 from .failures import AdminError
 from .rdb_reader import RdbFile
 
-_LOAD_LIBRARY: Final = (b"FUNCTION", b"LOAD", b"REPLACE")
+_FUNCTION_LOAD_COMMAND: Final = (b"FUNCTION", b"LOAD", b"REPLACE")
 #: Arguments that can be shown without quotes.
 _UNQUOTED_ARG_PATTERN: Final = re.compile(rb"[\w.:$@*/-]+")
 
@@ -39,14 +39,14 @@ class RestoreStep:
             w.decode() if _UNQUOTED_ARG_PATTERN.fullmatch(w) else quote_bytes(w)
             for w in self.command
         ]
-        if self.command[:-1] == _LOAD_LIBRARY:
+        if self.command[:-1] == _FUNCTION_LOAD_COMMAND:
             code = self.command[-1]
             args[-1] = f"<library {quote_bytes(_library_name(code))}, {len(code):,} bytes of code>"
         database = self.connection.database
         return " ".join(args) + (f" (in database {database})" if database else "")
 
 
-def plan_definition_restore(
+def plan_non_key_restore(
     snapshots: Sequence[RdbFile], primaries: GetPrimaries, should_replace: ShouldReplace
 ) -> list[RestoreStep]:
     """Return the commands that restore everything except keys."""
@@ -65,15 +65,15 @@ def plan_definition_restore(
             )
         ]
         for node in nodes:
-            _check_commands(commands, node)
-        changes = [each[1:] for each in commands if each[0] == SEARCH_COMMAND]
-        others = [each for each in commands if each[0] != SEARCH_COMMAND]
+            _require_allowed_commands(commands, node)
+        changes = [each[1:] for each in commands if each[0] == SEARCH_METADATA_COMMAND]
+        others = [each for each in commands if each[0] != SEARCH_METADATA_COMMAND]
         steps += _index_restore_steps(changes, nodes[0], should_replace)
         steps += [RestoreStep(node, each) for each in others for node in nodes]
     return steps
 
 
-def _check_commands(commands: Sequence[Sequence[bytes]], node: Connection) -> None:
+def _require_allowed_commands(commands: Sequence[Sequence[bytes]], node: Connection) -> None:
     """Raise AdminError unless every command is supported and is allowed in a snapshot."""
     flags: dict[bytes, list[str]] = {}
     for name in {command[0] for command in commands}:
@@ -89,7 +89,7 @@ def _check_commands(commands: Sequence[Sequence[bytes]], node: Connection) -> No
     try:
         for command in commands:
             check_metadata_command(command, flags.__getitem__)
-    except RefusedValueError as failure:
+    except UnsupportedModuleValueError as failure:
         raise AdminError(
             f"the backup was refused: {failure}",
             "the file may have been tampered with; check where it came from",
@@ -120,7 +120,7 @@ def _library_restore_steps(
             # LIBRARYNAME matches case-insensitively, so filter for the exact name.
             old = [each for each in found if isinstance(each, list) and each[1] == name]
             if not old or (code not in old[0] and should_replace(f"a different {what}")):
-                yield RestoreStep(node, (*_LOAD_LIBRARY, code))
+                yield RestoreStep(node, (*_FUNCTION_LOAD_COMMAND, code))
 
 
 def _index_restore_steps(

@@ -15,14 +15,14 @@ from typing import Final
 
 from .failures import AdminError
 
-NODES_FILE: Final = "nodes.json"
+MANIFEST_FILE_NAME: Final = "nodes.json"
 #: Suffix that file names carry until the whole backup is complete.
 PARTIAL_SUFFIX: Final = ".partial"
 _TIMESTAMPED_NAME_PATTERN: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{3}Z")
 _BACKUP_FILE_PATTERN: Final = re.compile(r"(nodes\.json|redis-node-[^/]*\.rdb)(\.partial)?")
 #: Large files are transferred in parts, because each request has a timeout. S3 allows up to 10,000
 #: parts per file.
-_PART_BYTES: Final = 8 << 20
+_TRANSFER_PART_BYTES: Final = 8 << 20
 _MAX_UPLOAD_PARTS: Final = 9000
 _CREDENTIALS_HINT: Final = (
     "check the bucket and the credentials; for S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY "
@@ -39,7 +39,7 @@ class Directory:
     def describe(self, directory: str) -> str:
         return str(self.path / directory)
 
-    def names(self, directory: str) -> list[str]:
+    def list_entries(self, directory: str) -> list[str]:
         """List the entries in a directory. An empty string refers to the root of this location."""
         path = self.path / directory
         return [each.name for each in path.iterdir()] if path.is_dir() else []
@@ -47,12 +47,12 @@ class Directory:
     def delete(self, directory: str, names: Iterable[str]) -> None:
         for name in names:
             (self.path / directory / name).unlink()
-        if not self.names(directory):
+        if not self.list_entries(directory):
             (self.path / directory).rmdir()
 
     def read(self, directory: str, name: str) -> Iterator[bytes]:
         with (self.path / directory / name).open("rb") as file:
-            while part := file.read(_PART_BYTES):
+            while part := file.read(_TRANSFER_PART_BYTES):
                 yield part
 
 
@@ -76,7 +76,7 @@ class Bucket:
     def describe(self, directory: str) -> str:
         return f"{self._url}/{directory}".rstrip("/")
 
-    def names(self, directory: str) -> list[str]:
+    def list_entries(self, directory: str) -> list[str]:
         """List the entries in a directory. An empty string refers to the root of this location."""
         with self._translate_errors():
             found = self._store.list_with_delimiter(directory or None)
@@ -90,7 +90,7 @@ class Bucket:
 
     def upload(self, path: Path, directory: str) -> None:
         """Upload a file, then download it again to verify its checksum."""
-        part_bytes = max(_PART_BYTES, path.stat().st_size // _MAX_UPLOAD_PARTS)
+        part_bytes = max(_TRANSFER_PART_BYTES, path.stat().st_size // _MAX_UPLOAD_PARTS)
         with self._translate_errors():
             self._store.put(
                 f"{directory}/{path.name}", path, chunk_size=part_bytes, max_concurrency=4
@@ -108,8 +108,8 @@ class Bucket:
         path = f"{directory}/{name}".lstrip("/")
         with self._translate_errors():
             total = self._store.head(path)["size"]
-            for start in range(0, total, _PART_BYTES):
-                end = min(start + _PART_BYTES, total)
+            for start in range(0, total, _TRANSFER_PART_BYTES):
+                end = min(start + _TRANSFER_PART_BYTES, total)
                 yield bytes(self._store.get_range(path, start=start, end=end))
 
     @contextmanager
@@ -143,12 +143,14 @@ def timestamped_directory_name() -> str:
 
 def list_backup_directories(location: BackupLocation) -> list[str]:
     """Return the timestamped directories, newest first, including incomplete backups."""
-    return sorted(filter(_TIMESTAMPED_NAME_PATTERN.fullmatch, location.names("")), reverse=True)
+    return sorted(
+        filter(_TIMESTAMPED_NAME_PATTERN.fullmatch, location.list_entries("")), reverse=True
+    )
 
 
 def list_backup_files(location: BackupLocation, directory: str) -> list[str]:
     """Return the names of a backup's files, with nodes.json first."""
-    return sorted(filter(_BACKUP_FILE_PATTERN.fullmatch, location.names(directory)))
+    return sorted(filter(_BACKUP_FILE_PATTERN.fullmatch, location.list_entries(directory)))
 
 
 def newest_complete_backup(location: BackupLocation) -> str:
@@ -157,7 +159,7 @@ def newest_complete_backup(location: BackupLocation) -> str:
         (
             directory
             for directory in list_backup_directories(location)
-            if NODES_FILE in location.names(directory)
+            if MANIFEST_FILE_NAME in location.list_entries(directory)
         ),
         "",
     )

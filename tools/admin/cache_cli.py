@@ -7,7 +7,7 @@ from ..common.parsing import Parser
 from . import verify
 from .cli import run_and_report_errors
 from .options import add_connection_options, add_output_options
-from .screen import Screen
+from .screen import CommandOutput
 
 
 def make_parser() -> argparse.ArgumentParser:
@@ -19,7 +19,7 @@ def make_parser() -> argparse.ArgumentParser:
     verify_parser = commands.add_parser(
         "verify", help="compare cached keys with the source database", description=verify.__doc__
     )
-    verify.configure(verify_parser)
+    verify.add_arguments(verify_parser)
     add_connection_options(verify_parser)
     add_output_options(verify_parser)
     return parser
@@ -27,5 +27,5 @@ def make_parser() -> argparse.ArgumentParser:
 
 def main(arguments: Sequence[str]) -> int:
     options = make_parser().parse_args(arguments)
-    screen = Screen("clustrio cache", is_json=options.json, is_quiet=options.quiet)
+    screen = CommandOutput("clustrio cache", is_json=options.json, is_quiet=options.quiet)
     return run_and_report_errors(options.command, verify.run, options, screen)

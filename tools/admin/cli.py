@@ -1,6 +1,6 @@
 """`clustrio cluster`: subcommand dispatch and error reporting.
 
-A subcommand is a lazily imported module with two functions: `configure()` adds its options, and
+A subcommand is a lazily imported module with two functions: `add_arguments()` adds its options, and
 `run()` returns a Report. The exit code is 0 on success, 1 on a failure or if a problem was found,
 and 2 on a usage error.
 """
@@ -19,17 +19,17 @@ from ..common.parsing import Parser, did_you_mean
 from .connection import command_line
 from .failures import AdminError, UsageError
 from .options import add_connection_options, add_output_options
-from .screen import CommandResult, Screen, escape_control_characters
+from .screen import CommandOutput, CommandResult, escape_control_characters
 
 EXIT_USAGE: Final = 2
 #: The subcommands that have an effect each time they run.
-_NOT_IDEMPOTENT: Final = ("call", "failover")
+_NON_IDEMPOTENT_SUBCOMMANDS: Final = ("call", "failover")
 
 
 class SubcommandModule(Protocol):
-    def configure(self, parser: argparse.ArgumentParser) -> None: ...
+    def add_arguments(self, parser: argparse.ArgumentParser) -> None: ...
 
-    def run(self, options: argparse.Namespace, screen: Screen) -> CommandResult: ...
+    def run(self, options: argparse.Namespace, screen: CommandOutput) -> CommandResult: ...
 
 
 @frozen
@@ -104,7 +104,7 @@ def main(arguments: Sequence[str]) -> int:
         print(f"clustrio cluster: unknown subcommand {name!r}.{hint}", file=sys.stderr)
         return EXIT_USAGE
     options = make_subcommand_parser(name).parse_intermixed_args(rest)
-    screen = Screen(is_json=options.json, is_quiet=options.quiet)
+    screen = CommandOutput(is_json=options.json, is_quiet=options.quiet)
     return run_and_report_errors(name, _import_subcommand(name).run, options, screen)
 
 
@@ -120,7 +120,7 @@ def make_subcommand_parser(name: str) -> Parser:
         description=module.__doc__,
     )
     parser.set_defaults(parser=parser)
-    module.configure(parser)
+    module.add_arguments(parser)
     add_connection_options(parser)
     add_output_options(parser)
     return parser
@@ -128,14 +128,14 @@ def make_subcommand_parser(name: str) -> Parser:
 
 def run_and_report_errors(
     name: str,
-    run: Callable[[argparse.Namespace, Screen], CommandResult],
+    run: Callable[[argparse.Namespace, CommandOutput], CommandResult],
     options: argparse.Namespace,
-    screen: Screen,
+    screen: CommandOutput,
 ) -> int:
     """Run a subcommand, report any error, and return the exit code."""
     try:
         report = run(options, screen)
-        screen.finish(name, report)
+        screen.print_json_result(name, report)
         return 0 if report.is_ok else 1
     except UsageError as failure:
         print(
@@ -149,11 +149,11 @@ def run_and_report_errors(
         screen.print_error(name, failure)
     except KeyboardInterrupt:
         retry_hint = "run the same command again; no data was lost"
-        if name in _NOT_IDEMPOTENT:
+        if name in _NON_IDEMPOTENT_SUBCOMMANDS:
             retry_hint = (
                 "it may have taken effect on some nodes, so check them before you run it again"
             )
         screen.print_error(name, AdminError("interrupted", retry_hint))
     except BrokenPipeError:
-        terminal.discard_output()
+        terminal.redirect_stdout_to_null()
     return 1

@@ -67,15 +67,17 @@ class ConnectionOptions:
     tls: TlsSettings | None = None
     timeout_s: float = 10.0
     #: Whether the password was typed, as opposed to being read from the environment.
-    is_password_typed: bool = False
+    is_password_explicit: bool = False
 
     def with_timeout(self, timeout_s: float) -> "ConnectionOptions":
         """Return a copy with a different timeout."""
         return evolve(self, timeout_s=timeout_s)
 
-    def for_seed(self, seed: Address) -> "ConnectionOptions":
+    def with_seed_tls_hostname(self, seed: Address) -> "ConnectionOptions":
         """Return the options for all nodes of the cluster that the user addressed as `seed`."""
-        return self if self.tls is None else evolve(self, tls=self.tls.for_seed(seed.host))
+        return (
+            self if self.tls is None else evolve(self, tls=self.tls.with_seed_hostname(seed.host))
+        )
 
     def open(self, address: Address) -> socket.socket:
         """Open a socket, using TLS if it is configured. Raise OSError on failure."""
@@ -98,7 +100,7 @@ class ConnectionOptions:
     def cli_options(self, host: str = "") -> list[str]:
         """Return the command-line options for connecting to a host like this, without secrets."""
         args = ["--user", self.user] if self.user else []
-        args += ["--askpass"] if self.is_password_typed else []
+        args += ["--askpass"] if self.is_password_explicit else []
         if (tls := self.tls) is None:
             return args
         # A node that is addressed by its IP address is verified against the name of the seed.
@@ -113,7 +115,7 @@ class ConnectionOptions:
         args += ["--tls", *(arg for pair in values.items() if pair[1] for arg in map(str, pair))]
         return args if tls.verifies_certificate else [*args, "--insecure"]
 
-    def command(self, *args: str | int | Address) -> str:
+    def hint_command_line(self, *args: str | int | Address) -> str:
         """Return a `clustrio cluster` command line for a hint. One word must be an `Address`."""
         host = next(arg.host for arg in args if isinstance(arg, Address))
         return command_line("cluster", *args, *self.cli_options(host))
@@ -144,9 +146,9 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
 
     def __init__(self, address: Address, access: ConnectionOptions, database: int = 0) -> None:
         self.address = address
-        self.access = access
+        self.connection_options = access
         self.database = database
-        self._wire: RespConnection | None = None
+        self._resp_connection: RespConnection | None = None
 
     def __repr__(self) -> str:
         return f"<connection to {self.address}>"
@@ -155,15 +157,15 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
 
     def call(self, *arguments: Argument) -> Reply:
         """Run a command and return its reply. Raise ReplyError or UnreachableError on failure."""
-        (reply,) = self.replies([arguments])
+        (reply,) = self.call_pipeline([arguments])
         if isinstance(reply, hiredis.ReplyError):
             raise self.reply_error(arguments, reply)
         return reply
 
-    def replies(self, commands: Sequence[Sequence[Argument]]) -> list[Reply]:
+    def call_pipeline(self, commands: Sequence[Sequence[Argument]]) -> list[Reply]:
         """Pipeline several commands and return their replies. Errors are returned, not raised."""
         found: list[Reply] = []
-        with self._open_wire() as wire:
+        with self._use_resp_connection() as wire:
             for start in range(0, len(commands), PIPELINE_MAX):
                 batch = commands[start : start + PIPELINE_MAX]
                 wire.send(*batch)
@@ -178,16 +180,18 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
         else:
             # MIGRATE wraps the target's error, so extract the original.
             original_error = text.rpartition("replied with error: ")[2]
-            check = self.access.command("check", self.address)
+            check = self.connection_options.hint_command_line("check", self.address)
             hint = _HINTS_BY_ERROR_CODE.get(
                 original_error.partition(" ")[0], f"read the node's log, and run: {check}"
             )
         return ReplyError(str(self.address), command_name(arguments), text, hint)
 
-    def cli_command(self, *args: str) -> str:
+    def hint_cli_command_line(self, *args: str) -> str:
         """Return a command line for a hint, which sends a command to this node."""
         host, port = self.address
-        return command_line("cli", "-h", host, "-p", port, *self.access.cli_options(host), *args)
+        return command_line(
+            "cli", "-h", host, "-p", port, *self.connection_options.cli_options(host), *args
+        )
 
     def call_str(self, *arguments: Argument) -> str:
         """Run a command that returns a string."""
@@ -196,7 +200,7 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
             raise self._unexpected_reply_error(arguments, reply)
         return reply.decode(errors="replace")
 
-    def number(self, *arguments: Argument) -> int:
+    def call_for_int(self, *arguments: Argument) -> int:
         """Run a command that returns a number."""
         reply = self.call(*arguments)
         if not isinstance(reply, int):
@@ -234,7 +238,7 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
         try:
             self.call(*arguments)
         except ReplyError as failure:
-            if failure.kind in ("NOAUTH", "WRONGPASS"):
+            if failure.error_code in ("NOAUTH", "WRONGPASS"):
                 raise
             return False
         return True
@@ -254,30 +258,33 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
 
     def close(self) -> None:
         """Close the connection. The next command reconnects automatically."""
-        wire, self._wire = self._wire, None
+        wire, self._resp_connection = self._resp_connection, None
         if wire is not None:
             wire.close()
 
     def send_only(self, *arguments: Argument) -> None:
-        """Send a command without reading its reply. Use `receive()` to read the output."""
-        with self._open_wire() as wire:
+        """Send a command without reading its reply.
+
+        Use `receive_raw_bytes()` to read the output.
+        """
+        with self._use_resp_connection() as wire:
             wire.send(arguments)
 
-    def receive(self) -> bytes:
+    def receive_raw_bytes(self) -> bytes:
         """Return the next raw bytes, for output that isn't a regular reply."""
-        with self._open_wire() as wire:
+        with self._use_resp_connection() as wire:
             return wire.receive()
 
     @contextlib.contextmanager
-    def _open_wire(self) -> Iterator[RespConnection]:
+    def _use_resp_connection(self) -> Iterator[RespConnection]:
         """Yield the connection, opening it if necessary and closing it on any error.
 
         Network errors are converted to an UnreachableError that names the node.
         """
         try:
-            if self._wire is None:
-                self._wire = self._connect()
-            yield self._wire
+            if self._resp_connection is None:
+                self._resp_connection = self._connect()
+            yield self._resp_connection
         except ssl.SSLCertVerificationError as failure:
             raise UnreachableError(
                 f"the certificate of {self.address} was rejected: {failure.verify_message}",
@@ -286,7 +293,8 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
         except (OSError, hiredis.ProtocolError) as failure:
             self.close()
             raise UnreachableError(
-                f"{self.address} does not answer: {_describe_failure(failure, self.access)}",
+                f"{self.address} does not answer: "
+                f"{_describe_failure(failure, self.connection_options)}",
                 "check that the node is running and that the address, port and --tls option are "
                 "correct",
             ) from None
@@ -295,9 +303,9 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
             raise
 
     def _connect(self) -> RespConnection:
-        wire = RespConnection(self.access.open(self.address))
+        wire = RespConnection(self.connection_options.open(self.address))
         try:
-            for request in self.access.login_commands(self.database):
+            for request in self.connection_options.login_commands(self.database):
                 wire.send(request)
                 reply = wire.read()
                 if isinstance(reply, hiredis.ReplyError):

@@ -22,7 +22,7 @@ from ..common.interrupts import INTERRUPT_CHECK_S
 from .connection import Connection
 from .failures import AdminError, UnreachableError
 from .moving import read_migration_jobs
-from .screen import Screen
+from .screen import CommandOutput
 from .topology import Cluster, Member, require_reachable
 from .waiting import wait_until
 
@@ -33,7 +33,7 @@ _ATTEMPTS_MAX: Final = 5
 _RETRY_DELAY_S: Final = 1.0
 #: Primaries keep sending PING to their replicas while paused, which advances the offset by this
 #: much. Every write is longer, so it can't be mistaken for a PING.
-_PING_BYTES: Final = len(b"*1\r\n$4\r\nPING\r\n")
+_REPLICATION_PING_BYTES: Final = len(b"*1\r\n$4\r\nPING\r\n")
 _CATCH_UP_POLL_S: Final = 0.002
 
 
@@ -46,13 +46,13 @@ def require_stable_slot_owners(cluster: Cluster, purpose: str) -> list[Member]:
 
     Raise AdminError unless every slot has exactly one reachable owner and no slot is migrating.
     """
-    owners = [node for node in cluster.primaries if node.line.slots]
+    owners = [node for node in cluster.primaries if node.nodes_line.slots]
     require_reachable(owners, purpose)
-    fix = cluster.command("fix")
+    fix = cluster.hint_command_line("fix")
     hint = f"wait for the migration to finish; if it was interrupted, complete it: {fix}"
     for node in cluster.primaries:
         jobs = read_migration_jobs(node.connection) if node.is_reachable else []
-        moving = [*node.line.migrating, *node.line.importing]
+        moving = [*node.nodes_line.migrating, *node.nodes_line.importing]
         moving += [slot for job in jobs if job.is_active for slot in job.slots]
         if moving:
             raise ClusterUnstableError(
@@ -62,7 +62,7 @@ def require_stable_slot_owners(cluster: Cluster, purpose: str) -> list[Member]:
         raise ClusterUnstableError(
             f"{len(missing)} slots have no owner", f"repair them first: {fix}"
         )
-    if sum(len(node.line.slots) for node in owners) > SLOT_COUNT:
+    if sum(len(node.nodes_line.slots) for node in owners) > SLOT_COUNT:
         raise ClusterUnstableError("several primaries claim the same slots", hint)
     return owners
 
@@ -73,13 +73,13 @@ class SnapshotTransfer:
     def __init__(self, owner: Member, source: Member, timeout_s: float) -> None:
         self.owner, self.source = owner, source
         self.connection = Connection(
-            source.line.address, source.connection.access.with_timeout(timeout_s)
+            source.nodes_line.address, source.connection.connection_options.with_timeout(timeout_s)
         )
         self.aborted = threading.Event()
         self._buffer = b""
         self._info_at_pause: Mapping[str, str] = {}
 
-    def prepare(self) -> None:
+    def connect_to_source(self) -> None:
         """Connect to the source node.
 
         `capa eof` is deliberately not announced, so the node skips `repl-diskless-sync-delay`.
@@ -87,17 +87,17 @@ class SnapshotTransfer:
         # Request only the RDB file, because durable shards reject replicas that aren't members.
         self.connection.supports("REPLCONF", "rdb-only", 1)
 
-    def pause(self, limit_s: float) -> None:
+    def pause_writes(self, limit_s: float) -> None:
         self.owner.connection.call("CLIENT", "PAUSE", round(limit_s * 1000), "WRITE")
         self._info_at_pause = self.owner.connection.info("replication")
 
-    def resume(self) -> None:
+    def resume_writes(self) -> None:
         # If the node is unreachable, the pause expires on its own. The next step reports the error
         # if it still needs this node.
         with suppress(UnreachableError):
             self.owner.connection.call("CLIENT", "UNPAUSE")
 
-    def begin(self, deadline_s: float) -> None:
+    def start_offset(self, deadline_s: float) -> None:
         """Start the snapshot. Raise ClusterUnstableError if it doesn't match the paused state."""
         offset, name = int(self._info_at_pause["master_repl_offset"]), self.source.name
         while self.source is not self.owner and not self._has_caught_up(offset):
@@ -106,7 +106,7 @@ class SnapshotTransfer:
             time.sleep(_CATCH_UP_POLL_S)
         self.connection.send_only("PSYNC", "?", -1)
         snapshot_offset = self._read_line(b"+FULLRESYNC ").rpartition(b" ")[2]
-        if snapshot_offset not in (b"%d" % offset, b"%d" % (offset + _PING_BYTES)):
+        if snapshot_offset not in (b"%d" % offset, b"%d" % (offset + _REPLICATION_PING_BYTES)):
             raise ClusterUnstableError(
                 f"the snapshot of {name} was not taken while writes were paused",
                 "raise --max-pause, and run only one backup at a time",
@@ -117,7 +117,7 @@ class SnapshotTransfer:
         is_same_history = own["master_replid"] == self._info_at_pause["master_replid"]
         return is_same_history and int(own["master_repl_offset"]) >= offset
 
-    def pieces(self) -> Iterator[bytes]:
+    def rdb_chunks(self) -> Iterator[bytes]:
         """Yield the contents of the RDB file in chunks."""
         length = self._read_line(b"$")
         if not length.isdigit():
@@ -151,7 +151,7 @@ class SnapshotTransfer:
             raise AdminError(
                 f"the snapshot of {self.source.name} was aborted", "run the backup again"
             )
-        return self.connection.receive()
+        return self.connection.receive_raw_bytes()
 
 
 def run_concurrently(
@@ -177,22 +177,22 @@ class SnapshotCoordinator:
     """Starts a snapshot on every shard at a point in time when no slots are migrating."""
 
     def __init__(
-        self, cluster: Cluster, screen: Screen, *, from_replicas: bool, timeout_s: float
+        self, cluster: Cluster, screen: CommandOutput, *, from_replicas: bool, timeout_s: float
     ) -> None:
         self.cluster = cluster
         self._screen = screen
         self._from_replicas = from_replicas
         self._timeout_s = timeout_s
         self._transfers: list[SnapshotTransfer] = []
-        self._fingerprints: Mapping[str, object] = {}
+        self._migration_fingerprints: Mapping[str, object] = {}
         #: How long writes were paused in each attempt.
         self.pause_durations_s: list[float] = []
 
     @contextmanager
-    def snapshots(self, max_pause_s: float) -> Iterator[list[SnapshotTransfer]]:
+    def start_snapshots(self, max_pause_s: float) -> Iterator[list[SnapshotTransfer]]:
         """Start the snapshots and yield their transfers. Raise AdminError if all attempts fail."""
         while True:
-            fix = self.cluster.command("fix")
+            fix = self.cluster.hint_command_line("fix")
             hint = f"raise --timeout, or finish interrupted slot migrations: {fix}"
             condition = "the cluster is ready for a backup"
             wait_until(self._not_ready_reason, condition, self._timeout_s, self._screen, hint)
@@ -216,9 +216,9 @@ class SnapshotCoordinator:
 
         Migrations tend to come in batches, so two consecutive polls must return the same state.
         """
-        earlier, self._fingerprints = self._fingerprints, {}
+        earlier, self._migration_fingerprints = self._migration_fingerprints, {}
         try:
-            owners, self._fingerprints = self._poll_owners()
+            owners, self._migration_fingerprints = self._poll_owners()
         except ClusterUnstableError as failure:
             return failure.text
         self._transfers = [
@@ -228,7 +228,11 @@ class SnapshotCoordinator:
             saving = transfer.source.connection.info("persistence")
             if "1" in (saving["rdb_bgsave_in_progress"], saving["aof_rewrite_in_progress"]):
                 return f"{transfer.source.name} is busy with another snapshot"
-        return "" if self._fingerprints == earlier else "slots or primaries have just changed"
+        return (
+            ""
+            if self._migration_fingerprints == earlier
+            else "slots or primaries have just changed"
+        )
 
     def _poll_owners(self) -> tuple[list[Member], Mapping[str, object]]:
         """Return the slot owners, and a fingerprint of each that changes if keys move in or out.
@@ -241,8 +245,8 @@ class SnapshotCoordinator:
         owners = require_stable_slot_owners(self.cluster, "for the backup")
         return owners, {
             node.node_id: (
-                node.line.slots,
-                node.line.config_epoch,
+                node.nodes_line.slots,
+                node.nodes_line.config_epoch,
                 node.connection.info("server").get("run_id"),
                 node.connection.info("commandstats").get("cmdstat_restore-asking"),
             )
@@ -258,7 +262,7 @@ class SnapshotCoordinator:
 
     def _try_start_snapshots(self, limit_s: float) -> None:
         transfers = self._transfers
-        run_concurrently(transfers, SnapshotTransfer.prepare)
+        run_concurrently(transfers, SnapshotTransfer.connect_to_source)
         started_s = time.monotonic()
 
         def check_deadline() -> None:
@@ -268,16 +272,16 @@ class SnapshotCoordinator:
                 )
 
         try:
-            run_concurrently(transfers, lambda transfer: transfer.pause(limit_s))
+            run_concurrently(transfers, lambda transfer: transfer.pause_writes(limit_s))
             check_deadline()
-            run_concurrently(transfers, lambda transfer: transfer.begin(started_s + limit_s))
+            run_concurrently(transfers, lambda transfer: transfer.start_offset(started_s + limit_s))
             # Check the deadline again: a node that has never had a replica doesn't advance its
             # offset, so matching offsets wouldn't reveal an expired pause.
             check_deadline()
         finally:
-            run_concurrently(transfers, SnapshotTransfer.resume)
+            run_concurrently(transfers, SnapshotTransfer.resume_writes)
             self.pause_durations_s.append(min(time.monotonic() - started_s, limit_s))
-        if self._poll_owners()[1] != self._fingerprints:
+        if self._poll_owners()[1] != self._migration_fingerprints:
             raise ClusterUnstableError(
                 "slots have moved, or there was a failover or a restart",
                 "run the backup again when the cluster is stable",

@@ -30,7 +30,7 @@ _MIN_HEIGHT_FOR_NOTES: Final = 15
 #: The minimum width for listing all shortcuts in the footer. `?` always shows the full list.
 _MIN_WIDTH_FOR_ALL_SHORTCUTS: Final = 90
 #: Shown for a durable shard that has no majority.
-_NO_LEASE: Final = "no lease"
+_NO_LEASE_LABEL: Final = "no lease"
 ACTIONS_BY_KEY: Final = {"k": "kill", "p": "pause", "r": "restart"}
 _HELP: Final = (
     "up, down  select a node",
@@ -42,20 +42,23 @@ _HELP: Final = (
     "q         quit",
 )
 #: Additional help for a self-managing cluster.
-_PLAN_HELP: Final = (
+_SELF_MANAGING_HELP_LINES: Final = (
     "w         wipe the node: delete its data and restart it empty",
     "+, -      add or remove a shard",
 )
-_PLAN_COLORS: Final = {"done": "green", "off": "dim", "working": "cyan", "blocked": "red"}
+_PLAN_STATE_COLORS: Final = {"done": "green", "off": "dim", "working": "cyan", "blocked": "red"}
 
 
 @frozen
 class Column:
-    """A table column. Columns with the highest `rank` are dropped first in narrow terminals."""
+    """A table column.
+
+    Columns with the highest `drop_priority` are dropped first in narrow terminals.
+    """
 
     title: str
-    rank: int
-    cell: Callable[[Row], str]
+    drop_priority: int
+    format_cell: Callable[[Row], str]
     is_number: bool = True
 
 
@@ -100,7 +103,11 @@ def _in_sync_members_cell(row: Row) -> str:
     shard = row.get("durable")
     if not isinstance(shard, Mapping):
         return ""
-    return _NO_LEASE if shard["lease_holder"] is None else f"{shard['copies']}/{shard['members']}"
+    return (
+        _NO_LEASE_LABEL
+        if shard["lease_holder"] is None
+        else f"{shard['copies']}/{shard['members']}"
+    )
 
 
 def _committed_offset_cell(row: Row) -> str:
@@ -146,14 +153,14 @@ def fit_columns(rows: Sequence[Row], width: int) -> list[tuple[Column, int]]:
     """Return the columns that fit and their widths. The last column gets the remaining space."""
     found: dict[str, int] = {}
     left = width
-    for column in sorted(COLUMNS, key=lambda column: column.rank):
-        cells = [column.cell(row) for row in rows]
+    for column in sorted(COLUMNS, key=lambda column: column.drop_priority):
+        cells = [column.format_cell(row) for row in rows]
         if not any(cells):
             continue
         needed = max(len(column.title), *map(len, cells)) + _COLUMN_GAP
         if column.title == "serves":
             needed = min(needed, max(left, 0))
-        if needed > left and column.rank > 1:
+        if needed > left and column.drop_priority > 1:
             continue
         if needed >= len(column.title) + _COLUMN_GAP:
             found[column.title] = needed - _COLUMN_GAP
@@ -168,13 +175,13 @@ class Dashboard:
     #: Whether faults can be injected, for example by killing a node.
     can_inject_faults: bool = False
     #: Shown below the keyboard shortcuts, if there is room.
-    notes: Sequence[str] = ()
+    footer_notes: Sequence[str] = ()
     #: None until the first update.
     rows: Sequence[Row] | None = None
     #: None unless the cluster is self-managing.
     plan: ClusterPlanReply | None = None
     #: The address of the selected node.
-    selected: str = ""
+    selected_address: str = ""
     filter_text: str = ""
     is_editing_filter: bool = False
     shows_help: bool = False
@@ -202,7 +209,7 @@ class Dashboard:
         return [
             row
             for row in self.rows or ()
-            if query in " ".join([*(c.cell(row) for c in COLUMNS), str(row["role"])]).lower()
+            if query in " ".join([*(c.format_cell(row) for c in COLUMNS), str(row["role"])]).lower()
         ]
 
     def handle_key(self, key: str) -> tuple[str, Row] | None:
@@ -222,14 +229,16 @@ class Dashboard:
         elif key == "q":
             self.should_quit = True
         elif key in ACTIONS_BY_KEY:
-            return self._request_action(ACTIONS_BY_KEY[key])
+            return self._request_fault_action(ACTIONS_BY_KEY[key])
         elif key == "w" and self.plan is not None:
-            return self._request_action("wipe")
+            return self._request_fault_action("wipe")
         elif key in ("+", "-") and self.plan is not None:
-            return self._request_shard_change(self.plan, 1 if key == "+" else -1)
+            return self._request_shard_count_change(self.plan, 1 if key == "+" else -1)
         return None
 
-    def _request_shard_change(self, plan: ClusterPlanReply, delta: int) -> tuple[str, Row] | None:
+    def _request_shard_count_change(
+        self, plan: ClusterPlanReply, delta: int
+    ) -> tuple[str, Row] | None:
         if not self.can_inject_faults or plan.shards is None:
             self.message = "set the shape with 'clustrio cluster shape'"
             return None
@@ -247,11 +256,17 @@ class Dashboard:
     def _move_selection(self, step: int) -> None:
         addresses = [str(row["address"]) for row in self.visible_rows()]
         if addresses:
-            index = addresses.index(self.selected) + step if self.selected in addresses else 0
-            self.selected = addresses[min(max(index, 0), len(addresses) - 1)]
+            index = (
+                addresses.index(self.selected_address) + step
+                if self.selected_address in addresses
+                else 0
+            )
+            self.selected_address = addresses[min(max(index, 0), len(addresses) - 1)]
 
-    def _request_action(self, action: str) -> tuple[str, Row] | None:
-        row = next((row for row in self.visible_rows() if row["address"] == self.selected), None)
+    def _request_fault_action(self, action: str) -> tuple[str, Row] | None:
+        row = next(
+            (row for row in self.visible_rows() if row["address"] == self.selected_address), None
+        )
         if not self.can_inject_faults:
             self.message = (
                 "faults can only be injected into nodes that 'clustrio up' runs on this machine"
@@ -264,14 +279,16 @@ class Dashboard:
 
     # --- rendering --------------------------------------------------------------------------------
 
-    def lines(self, width: int, height: int) -> list[str]:
+    def render_lines(self, width: int, height: int) -> list[str]:
         rows = self.visible_rows()
-        below = [*self.warnings(width), self._summary(width), *self._plan_lines(width)]
+        below = [*self.durable_risk_warnings(width), self._summary(width), *self._plan_lines(width)]
         below.append(self._footer(width))
-        if self.notes and height > _MIN_HEIGHT_FOR_NOTES:
+        if self.footer_notes and height > _MIN_HEIGHT_FOR_NOTES:
             below.append(colorize_cell(self._notes_that_fit(width), "dim"))
         if self.shows_help:
-            texts = _HELP if self.plan is None else (*_HELP[:4], *_PLAN_HELP, *_HELP[4:])
+            texts = (
+                _HELP if self.plan is None else (*_HELP[:4], *_SELF_MANAGING_HELP_LINES, *_HELP[4:])
+            )
             below += ["", *(line[:width] for line in texts)]
         free_lines = max(height - len(below) - 2, 1)
         shown_events = min(len(self.events), max(_MIN_EVENT_LINES, free_lines - len(rows) - 1))
@@ -283,7 +300,7 @@ class Dashboard:
             _pad_or_truncate(c.title, w, is_number=c.is_number) for c, w in columns
         )
         addresses = [str(row["address"]) for row in rows]
-        index = addresses.index(self.selected) if self.selected in addresses else 0
+        index = addresses.index(self.selected_address) if self.selected_address in addresses else 0
         first = max(
             0, min(index - free_lines + 1 if index >= free_lines else 0, len(rows) - free_lines)
         )
@@ -294,11 +311,11 @@ class Dashboard:
         return [colorize_cell(head[:width], "bold"), *table, *below, *event_lines][:height]
 
     def _render_row(self, row: Row, columns: Sequence[tuple[Column, int]], width: int) -> str:
-        is_selected = row["address"] == self.selected
+        is_selected = row["address"] == self.selected_address
         cells = []
         for column, column_width in columns:
             text = _pad_or_truncate(
-                escape_control_characters(column.cell(row)),
+                escape_control_characters(column.format_cell(row)),
                 column_width,
                 is_number=column.is_number,
             )
@@ -310,7 +327,7 @@ class Dashboard:
 
     def _notes_that_fit(self, width: int) -> str:
         text = ""
-        for note in self.notes:
+        for note in self.footer_notes:
             longer = f"{text}   {note}" if text else note
             if len(longer) <= width:
                 text = longer
@@ -322,7 +339,7 @@ class Dashboard:
             return []
         text = f"{format_shape(plan.as_json())}; {plan.state}: {plan.reason}"
         text += f"; {format_count(len(plan.spare_ids), 'spare')}" if plan.spare_ids else ""
-        texts = [(text, _PLAN_COLORS.get(plan.state, "yellow"))]
+        texts = [(text, _PLAN_STATE_COLORS.get(plan.state, "yellow"))]
         texts += [(f"warning: {each}", "yellow") for each in plan.warnings]
         # Wrap instead of truncating, because the suggested action is at the end of the reason.
         return [
@@ -331,7 +348,7 @@ class Dashboard:
             for line in textwrap.wrap(text, max(width, 1), break_on_hyphens=False)
         ]
 
-    def warnings(self, width: int) -> list[str]:
+    def durable_risk_warnings(self, width: int) -> list[str]:
         """Return a warning line for each durable shard that is at risk."""
         shards = [shard for row in self.rows or () if isinstance(shard := row["durable"], Mapping)]
         return [
@@ -349,7 +366,8 @@ class Dashboard:
         served = sum(
             slots
             for row in primaries
-            if row["health"] not in ("down", "fail") and _in_sync_members_cell(row) != _NO_LEASE
+            if row["health"] not in ("down", "fail")
+            and _in_sync_members_cell(row) != _NO_LEASE_LABEL
             if isinstance(slots := row["slots"], int)
         )
         unhealthy = sum(row["health"] != "ok" for row in self.rows)

@@ -40,17 +40,19 @@ class Problem:
     hint: str = ""
 
 
-def maybe_plan(connection: Connection) -> ClusterPlanReply | None:
+def maybe_read_cluster_plan(connection: Connection) -> ClusterPlanReply | None:
     """Return the node's plan, or None if the node doesn't use `cluster-join`."""
     if "cluster_plan_state" not in connection.info("cluster"):
         return None
     return parse_plan(connection.call_list("CLUSTER", "PLAN"))
 
 
-def key_counts(node: Member, slots: Iterable[int]) -> dict[int, int]:
+def key_counts_by_slot(node: Member, slots: Iterable[int]) -> dict[int, int]:
     """Return the number of keys in each of the given slots, omitting empty slots."""
     requested = list(slots)
-    replies = node.connection.replies([("CLUSTER", "COUNTKEYSINSLOT", slot) for slot in requested])
+    replies = node.connection.call_pipeline(
+        [("CLUSTER", "COUNTKEYSINSLOT", slot) for slot in requested]
+    )
     counts = {}
     for slot, reply in zip(requested, replies, strict=True):
         if isinstance(reply, Exception):
@@ -63,8 +65,8 @@ def key_counts(node: Member, slots: Iterable[int]) -> dict[int, int]:
 def open_slots(cluster: Cluster) -> SlotSet:
     """Return the slots that any reachable node has marked as migrating or importing."""
     marks: set[int] = set()
-    for node in cluster.reachable:
-        marks |= node.line.migrating.keys() | node.line.importing.keys()
+    for node in cluster.reachable_nodes:
+        marks |= node.nodes_line.migrating.keys() | node.nodes_line.importing.keys()
     return SlotSet.of(marks)
 
 
@@ -92,11 +94,11 @@ def collect_node_views(cluster: Cluster, *, with_stray_keys: bool = True) -> lis
     watched = open_slots(cluster) | _slots_with_multiple_owners(cluster) | cluster.uncovered_slots()
     views = []
     for node in cluster.nodes:
-        line = node.line
+        line = node.nodes_line
         counts: dict[int, int] = {}
         if node.is_reachable and node.is_primary:
             foreign = line.slots.complement() if with_stray_keys else SlotSet()
-            counts = key_counts(node, (foreign | watched) - busy)
+            counts = key_counts_by_slot(node, (foreign | watched) - busy)
         views.append(
             NodeView(
                 node.node_id,
@@ -106,7 +108,7 @@ def collect_node_views(cluster: Cluster, *, with_stray_keys: bool = True) -> lis
                 counts,
                 is_replica=line.is_replica,
                 is_reachable=node.is_reachable,
-                owners=node.slots_by_owner() if node.is_reachable else None,
+                slots_by_owner=node.slots_by_owner() if node.is_reachable else None,
             )
         )
     return views
@@ -120,8 +122,8 @@ def unowned_or_disputed_slots(cluster: Cluster) -> SlotSet:
 def _slots_with_multiple_owners(cluster: Cluster) -> SlotSet:
     covered, twice = SlotSet(), SlotSet()
     for node in cluster.primaries:
-        twice |= covered & node.line.slots
-        covered |= node.line.slots
+        twice |= covered & node.nodes_line.slots
+        covered |= node.nodes_line.slots
     return twice
 
 
@@ -139,13 +141,13 @@ def find_problems(
     found += [
         _unreachable_node_problem(cluster, node, durable)
         for node in cluster.nodes
-        if node.failure is not None
+        if node.query_error is not None
     ]
-    found += [_non_member_problem(name) for shard in shards for name in shard.non_members]
+    found += [_non_member_replica_problem(name) for shard in shards for name in shard.non_members]
     uncovered = cluster.uncovered_slots()
-    if _is_new_node(cluster):
+    if _is_single_empty_node(cluster):
         text = f"{cluster.nodes[0].name} is not in a cluster yet: it has no slots and no peers"
-        create = cluster.command("create", "NEW_HOST:PORT")
+        create = cluster.hint_command_line("create", "NEW_HOST:PORT")
         hint = f"start the other nodes, and create a cluster from all their addresses: {create}"
         found.append(Problem("uncovered", text, slots=uncovered, hint=hint))
     elif uncovered:
@@ -155,12 +157,12 @@ def find_problems(
         found.append(Problem("uncovered", text, slots=uncovered))
     disputed = _slots_with_multiple_owners(cluster)
     if disputed:
-        owners = [node.name for node in cluster.primaries if node.line.slots & disputed]
+        owners = [node.name for node in cluster.primaries if node.nodes_line.slots & disputed]
         text = (
             f"slots with more than one owner: {format_slot_ranges(disputed)} ({', '.join(owners)})"
         )
         found.append(Problem("disputed", text, tuple(owners), disputed))
-    for node in cluster.reachable:
+    for node in cluster.reachable_nodes:
         found += _open_slot_problems(node)
     found += _disk_errors(cluster)
     found += _disagreement_problems(cluster)
@@ -173,13 +175,15 @@ def find_problems(
 
 
 def _is_self_managing(cluster: Cluster) -> bool:
-    return any(maybe_plan(node.connection) is not None for node in cluster.reachable[:1])
+    return any(
+        maybe_read_cluster_plan(node.connection) is not None for node in cluster.reachable_nodes[:1]
+    )
 
 
-def _is_new_node(cluster: Cluster) -> bool:
+def _is_single_empty_node(cluster: Cluster) -> bool:
     """Return whether the cluster is a single empty node, which an operator has yet to set up."""
     node, *others = cluster.nodes
-    if others or node.line.slots or not node.is_reachable or _is_self_managing(cluster):
+    if others or node.nodes_line.slots or not node.is_reachable or _is_self_managing(cluster):
         return False
     return not node.connection.call("DBSIZE")
 
@@ -192,7 +196,10 @@ def _open_slot_problems(node: Member) -> list[Problem]:
             (node.name,),
             SlotSet.of(marks),
         )
-        for state, marks in (("migrating", node.line.migrating), ("importing", node.line.importing))
+        for state, marks in (
+            ("migrating", node.nodes_line.migrating),
+            ("importing", node.nodes_line.importing),
+        )
         if marks
     ]
 
@@ -200,9 +207,9 @@ def _open_slot_problems(node: Member) -> list[Problem]:
 def _disk_errors(cluster: Cluster) -> list[Problem]:
     """Find nodes that reject writes because they can't save. Such nodes also reject PING."""
     found = []
-    for node in cluster.reachable:
+    for node in cluster.reachable_nodes:
         try:
-            (reply,) = node.connection.replies([("PING",)])
+            (reply,) = node.connection.call_pipeline([("PING",)])
         except AdminError:
             continue  # `_health_problems` reports a node that has stopped answering.
         if isinstance(reply, Exception) and str(reply).startswith("MISCONF"):
@@ -218,7 +225,7 @@ def _disagreement_problems(cluster: Cluster) -> list[Problem]:
     lost = SlotSet()
     for node in cluster.primaries:
         if not node.is_reachable:
-            lost |= node.line.slots
+            lost |= node.nodes_line.slots
     wrong = find_ownership_disagreements(node_views_without_key_counts(cluster))
     for node_id, slots in ((node_id, slots - lost) for node_id, slots in wrong.items()):
         if not slots:
@@ -236,10 +243,10 @@ def node_views_without_key_counts(cluster: Cluster) -> list[NodeView]:
     return [
         NodeView(
             node.node_id,
-            node.line.slots,
-            is_replica=node.line.is_replica,
+            node.nodes_line.slots,
+            is_replica=node.nodes_line.is_replica,
             is_reachable=node.is_reachable,
-            owners=node.slots_by_owner() if node.is_reachable else None,
+            slots_by_owner=node.slots_by_owner() if node.is_reachable else None,
         )
         for node in cluster.nodes
     ]
@@ -250,14 +257,14 @@ def _no_majority_problem(cluster: Cluster, shard: DurableShard) -> Problem:
     hint = "restart the missing nodes"
     if shard.takeover_candidate is not None:
         candidate = cluster.connection(parse_address(shard.takeover_candidate))
-        takeover = candidate.cli_command("CLUSTER", "FAILOVER", "TAKEOVER")
+        takeover = candidate.hint_cli_command_line("CLUSTER", "FAILOVER", "TAKEOVER")
         hint = f"accept that the last writes may be lost, and run: {takeover}"
     elif shard.copies == shard.members:
         hint = "wait a few seconds, then check again"
     return Problem("no-majority", shard.text, tuple(shard.nodes), hint=hint)
 
 
-def _non_member_problem(name: str) -> Problem:
+def _non_member_replica_problem(name: str) -> Problem:
     text = f"{name} is a replica in a durable shard, but not a member, so writes don't wait for it"
     hint = (
         f"wait until {name} has finished its full sync; if it doesn't, check that it has "
@@ -268,26 +275,26 @@ def _non_member_problem(name: str) -> Problem:
 
 def _unreachable_node_problem(cluster: Cluster, node: Member, durable: Container[str]) -> Problem:
     """Describe an unreachable node, when it was last seen, and the effect on its slots."""
-    assert node.failure is not None
-    last_seen_ms = max((each.lines[node.node_id].pong_received_ms for each in cluster.reachable
-                    if node.node_id in each.lines), default=0)  # fmt: skip
-    text = node.failure.text
+    assert node.query_error is not None
+    last_seen_ms = max((each.lines_by_node_id[node.node_id].pong_received_ms for each in cluster.reachable_nodes
+                    if node.node_id in each.lines_by_node_id), default=0)  # fmt: skip
+    text = node.query_error.text
     if last_seen_ms:
         text += f" (last seen at {datetime.fromtimestamp(last_seen_ms / 1000):%H:%M:%S})"
     hint = f"start {node.name} again"
     # A replica refuses to forget its primary, and a self-managing cluster needs no help.
-    if not (node.line.slots or cluster.replicas_of(node) or _is_self_managing(cluster)):
-        forget = cluster.command("forget", node.node_id[:8])
+    if not (node.nodes_line.slots or cluster.replicas_of(node) or _is_self_managing(cluster)):
+        forget = cluster.hint_command_line("forget", node.node_id[:8])
         hint += f"; if it is permanently lost, remove it: {forget}"
     if not node.is_primary:
-        primary = next((n for n in cluster.nodes if n.node_id == node.line.primary_id), None)
+        primary = next((n for n in cluster.nodes if n.node_id == node.nodes_line.primary_id), None)
         of = "" if primary is None else f" of {primary.name}"
         return Problem("unreachable", f"{text}. It is a replica{of}", (node.name,), hint=hint)
-    if not node.line.slots:
+    if not node.nodes_line.slots:
         without_replica = [
             each.name
             for each in cluster.primaries
-            if each.line.slots and not any(r.is_reachable for r in cluster.replicas_of(each))
+            if each.nodes_line.slots and not any(r.is_reachable for r in cluster.replicas_of(each))
         ]
         text += ". Other nodes serve its slots"
         text += (
@@ -296,7 +303,7 @@ def _unreachable_node_problem(cluster: Cluster, node: Member, durable: Container
             else ""
         )
         return Problem("unreachable", text, (node.name,), hint=hint)
-    text += f". No node serves its {format_count(len(node.line.slots), 'slot')}"
+    text += f". No node serves its {format_count(len(node.nodes_line.slots), 'slot')}"
     reachable_replicas = [
         replica.name for replica in cluster.replicas_of(node) if replica.is_reachable
     ]
@@ -310,14 +317,14 @@ def _unreachable_node_problem(cluster: Cluster, node: Member, durable: Container
             )
         elif reachable_replicas[0] not in durable:
             # With `cluster-replicas-vote`, an election may still succeed.
-            takeover = cluster.takeover_command(node)
+            takeover = cluster.takeover_command_line(node)
             hint += f"; if it is permanently lost and no replica is elected, run: {takeover}"
     return Problem("unreachable", text, (node.name,), hint=hint)
 
 
 def _expects_failover(cluster: Cluster, lost: Member) -> bool:
     """Return whether a replica will start an election, and enough primaries can vote in it."""
-    voters = [node for node in cluster.primaries if node.line.slots]
+    voters = [node for node in cluster.primaries if node.nodes_line.slots]
     has_majority = 2 * sum(node.is_reachable for node in voters) > len(voters)
     return has_majority and any(map(_may_fail_over, cluster.replicas_of(lost)))
 
@@ -326,7 +333,9 @@ def _may_fail_over(replica: Member) -> bool:
     if not replica.is_reachable:
         return False
     try:
-        (reply,) = replica.connection.replies([("CONFIG", "GET", "cluster-replica-no-failover")])
+        (reply,) = replica.connection.call_pipeline(
+            [("CONFIG", "GET", "cluster-replica-no-failover")]
+        )
     except AdminError:
         return False  # `_health_problems` reports a node that has stopped answering.
     # If the user may not read the setting, assume the default.
@@ -340,11 +349,12 @@ def _health_problems(cluster: Cluster, *, is_explained: bool) -> list[Problem]:
     """
     found = []
     refusing = []
-    for node in cluster.reachable:
+    for node in cluster.reachable_nodes:
         suspecting_nodes = [
             other.name
-            for other in cluster.reachable
-            if node.node_id in other.lines and other.lines[node.node_id].failure_flag
+            for other in cluster.reachable_nodes
+            if node.node_id in other.lines_by_node_id
+            and other.lines_by_node_id[node.node_id].failure_flag
         ]
         if suspecting_nodes:
             text = f"{node.name} is reachable from here, but not from {', '.join(suspecting_nodes)}"
@@ -361,20 +371,20 @@ def _health_problems(cluster: Cluster, *, is_explained: bool) -> list[Problem]:
         if "cluster_state:ok" not in state:
             refusing.append(node.name)
     is_explained |= bool(cluster.uncovered_slots()) or any(
-        node.line.slots and not node.is_reachable for node in cluster.primaries
+        node.nodes_line.slots and not node.is_reachable for node in cluster.primaries
     )
     if refusing and not is_explained:
         text = f"{format_count(len(refusing), 'node')} refuse requests (cluster_state:fail): "
         found.append(Problem("down", text + ", ".join(refusing), tuple(refusing)))
     for node in cluster.replicas:
-        primary = next((p for p in cluster.nodes if p.node_id == node.line.primary_id), None)
+        primary = next((p for p in cluster.nodes if p.node_id == node.nodes_line.primary_id), None)
         if primary is None or not primary.is_primary:
             text = (
-                f"{node.name} replicates {node.line.primary_id}, which is not a primary in this "
-                "cluster"
+                f"{node.name} replicates {node.nodes_line.primary_id}, which is not a primary in "
+                "this cluster"
             )
             # `fix` would give the unowned slots to primaries that don't have their keys.
-            promote = cluster.command("failover", "--node", node.name, "--force")
+            promote = cluster.hint_command_line("failover", "--node", node.name, "--force")
             hint = f"promote it, because it may have the only copy of its keys: {promote}"
             hint = hint if cluster.uncovered_slots() else ""
             found.append(Problem("orphan", text, (node.name,), hint=hint))
@@ -388,7 +398,7 @@ def _stray_key_problems(cluster: Cluster, shards: Sequence[DurableShard]) -> lis
     refusing = {name for shard in shards for name in shard.nodes if name != shard.lease_holder}
     for node in cluster.primaries:
         if node.is_reachable and node.name not in refusing:
-            counts = key_counts(node, node.line.slots.complement() - opened)
+            counts = key_counts_by_slot(node, node.nodes_line.slots.complement() - opened)
             if counts:
                 slots = SlotSet.of(counts)
                 text = (

@@ -23,7 +23,7 @@ class ObservedNode:
     never_fails_over: bool = False
     has_slots: bool = True
 
-    def number(self, field: str) -> int:
+    def info_int(self, field: str) -> int:
         """Return an integer INFO field, or 0 if it is missing."""
         return int(self.info.get(field, 0))
 
@@ -93,7 +93,7 @@ class DurableShard:
             )
             unavailable = missing - len(self.lagging_members)
             reasons = (
-                [f"{_join_names(self.lagging_members)} {_lag_phrase(self.lagging_members)}"]
+                [f"{_join_names(self.lagging_members)} {_lag_or_lags_behind(self.lagging_members)}"]
                 if self.lagging_members
                 else []
             )
@@ -116,7 +116,7 @@ def _is_or_are(number: int) -> str:
     return "is" if number == 1 else "are"
 
 
-def _lag_phrase(names: Sequence[str]) -> str:
+def _lag_or_lags_behind(names: Sequence[str]) -> str:
     return "lags behind" if len(names) == 1 else "lag behind"
 
 
@@ -135,20 +135,20 @@ def _is_durable_shard(group: Sequence[ObservedNode]) -> bool:
     """
     first = group[0]
     is_idle = len(group) == 1 and not (first.primary_id or first.has_slots)
-    return not is_idle and any(node.number("durable") for node in group)
+    return not is_idle and any(node.info_int("durable") for node in group)
 
 
 def _summarize_shard(group: Sequence[ObservedNode]) -> DurableShard:
-    nodes = [node for node in group if node.number("durable")]
-    voters = [node for node in nodes if node.number("durable_member")]
+    nodes = [node for node in group if node.info_int("durable")]
+    voters = [node for node in nodes if node.info_int("durable_member")]
     # Use the node with the highest term, since a node that was offline may have a stale member
     # list.
-    newest = max(nodes, key=lambda node: node.number("durable_term"))
-    holder = next((node for node in nodes if node.number("durable_lease_ms")), None)
-    committed = None if holder is None else holder.number("durable_committed_offset")
-    members = newest.number("durable_members")
-    has_witness = bool(newest.number("durable_witness"))
-    eligible_voters = sum(not node.number("durable_incomplete") for node in voters) + has_witness
+    newest = max(nodes, key=lambda node: node.info_int("durable_term"))
+    holder = next((node for node in nodes if node.info_int("durable_lease_ms")), None)
+    committed = None if holder is None else holder.info_int("durable_committed_offset")
+    members = newest.info_int("durable_members")
+    has_witness = bool(newest.info_int("durable_witness"))
+    eligible_voters = sum(not node.info_int("durable_incomplete") for node in voters) + has_witness
     # The shard is only stuck if all members are reachable. An unreachable member may have the
     # newest data, or could cast the missing vote.
     is_stuck = (
@@ -159,15 +159,15 @@ def _summarize_shard(group: Sequence[ObservedNode]) -> DurableShard:
     return DurableShard(
         lease_holder=None if holder is None else holder.name,
         nodes=[node.name for node in nodes],
-        term=newest.number("durable_term"),
+        term=newest.info_int("durable_term"),
         committed_offset=committed,
         members=members,
-        copies=min(members, len(voters)) if holder is None else holder.number("durable_copies"),
+        copies=min(members, len(voters)) if holder is None else holder.info_int("durable_copies"),
         has_witness=has_witness,
         lagging_members=[
             node.name for node in voters if node is not holder and _is_behind(node, committed)
         ],
-        held_replies=0 if holder is None else holder.number("durable_held_replies"),
+        held_replies=0 if holder is None else holder.info_int("durable_held_replies"),
         non_members=[
             node.name
             for node in group
@@ -179,9 +179,9 @@ def _summarize_shard(group: Sequence[ObservedNode]) -> DurableShard:
 
 def _log_position(node: ObservedNode) -> tuple[int, int]:
     """Return a sort key for logs. The term comes first, as a longer log may be an older one."""
-    return node.number("durable_log_term"), node.number("durable_log_offset")
+    return node.info_int("durable_log_term"), node.info_int("durable_log_offset")
 
 
 def _is_behind(node: ObservedNode, committed: int | None) -> bool:
-    is_late = committed is not None and node.number("slave_repl_offset") < committed
-    return is_late or bool(node.number("durable_incomplete"))
+    is_late = committed is not None and node.info_int("slave_repl_offset") < committed
+    return is_late or bool(node.info_int("durable_incomplete"))

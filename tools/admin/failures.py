@@ -2,13 +2,14 @@
 
 Every AdminError includes a suggested next step. A UsageError only concerns the command line.
 
-A command in a suggestion must be safe to run as printed. Build it with `Cluster.command()`,
-`Connection.cli_command()` or `command_line_with()`, which add the address and the connection
-options, and put it at the end of a line.
+A command in a suggestion must be safe to run as printed. Build it with
+`Cluster.hint_command_line()`, `Connection.hint_cli_command_line()` or
+`command_line_with_options()`, which add the address and the connection options, and put it at the
+end of a line.
 """
 
 
-def hint_lines(*lines: str) -> str:
+def join_hint_lines(*lines: str) -> str:
     """Join the steps of a suggestion, so that each command in them ends its line."""
     return "\n    ".join(lines)
 
@@ -23,7 +24,7 @@ class AdminError(Exception):
         self.hint = hint
 
 
-class ClassifiedError(AdminError):
+class AdminErrorWithKind(AdminError):
     """A failure whose `kind` is included in the JSON output, for use in scripts."""
 
     def __init__(self, kind: str, text: str, hint: str) -> None:
@@ -47,6 +48,6 @@ class ReplyError(AdminError):
         self.reply = reply
 
     @property
-    def kind(self) -> str:
+    def error_code(self) -> str:
         """The first word of the reply, such as MOVED or BUSYKEY."""
         return self.reply.partition(" ")[0]

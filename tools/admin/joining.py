@@ -14,8 +14,8 @@ from ...slots.address import Address
 from ...slots.planner.shape import Location, placement_penalty
 from .advice import read_settings
 from .connection import Connection, resolve_host
-from .failures import AdminError, hint_lines
-from .screen import Screen
+from .failures import AdminError, join_hint_lines
+from .screen import CommandOutput
 from .topology import Cluster, Member, read_cluster_nodes
 from .waiting import wait_until
 
@@ -46,7 +46,7 @@ def require_empty(connection: Connection) -> JoinCandidate:
             f"owns {len(own.slots)} slots",
             _leave_cluster_hint(connection, own.node_id, has_peers=len(lines) > 1),
         )
-    keys = connection.number("DBSIZE")
+    keys = connection.call_for_int("DBSIZE")
     if keys:
         raise AdminError(f"{name} is not empty: it holds {keys} keys", _START_EMPTY_HINT)
     return JoinCandidate(connection, own.node_id, own.bus_port)
@@ -54,17 +54,17 @@ def require_empty(connection: Connection) -> JoinCandidate:
 
 def _leave_cluster_hint(connection: Connection, node_id: str, *, has_peers: bool) -> str:
     """Suggest how to take a node out of its cluster without losing data."""
-    access, address = connection.access, connection.address
+    access, address = connection.connection_options, connection.address
     if has_peers:
         # Don't suggest CLUSTER RESET: a replica would obey, and leave its shard without a copy.
-        leave = access.command("del-node", address, node_id[:8])
-        return hint_lines(
-            f"check which cluster that is: {access.command('nodes', address)}",
+        leave = access.hint_command_line("del-node", address, node_id[:8])
+        return join_hint_lines(
+            f"check which cluster that is: {access.hint_command_line('nodes', address)}",
             f"if the node should leave that cluster, remove it: {leave}",
         )
-    if connection.number("DBSIZE"):
+    if connection.call_for_int("DBSIZE"):
         return _START_EMPTY_HINT
-    return f"it has no keys, so you can reset it: {connection.cli_command('CLUSTER', 'RESET')}"
+    return f"it has no keys, so you can reset it: {connection.hint_cli_command_line('CLUSTER', 'RESET')}"
 
 
 def read_location(connection: Connection) -> Location:
@@ -105,7 +105,7 @@ def meet(connection: Connection, address: Address, bus_port: int) -> None:
 
 
 def wait_until_nodes_know_each_other(
-    connections: Sequence[Connection], node_ids: set[str], timeout_s: float, screen: Screen
+    connections: Sequence[Connection], node_ids: set[str], timeout_s: float, screen: CommandOutput
 ) -> float:
     """Wait until all nodes know each other and are connected."""
 
@@ -139,7 +139,7 @@ def wait_until_nodes_know_each_other(
 
 
 def wait_until_replica_in_sync(
-    connection: Connection, primary_id: str, timeout_s: float, screen: Screen
+    connection: Connection, primary_id: str, timeout_s: float, screen: CommandOutput
 ) -> float:
     """Wait until a replica is in sync with the given primary."""
 

@@ -45,7 +45,7 @@ class Keyboard:
     """The keys of a terminal."""
 
     def __init__(self, source: Input | None) -> None:
-        self._source = source
+        self._terminal_input = source
 
     def wait_for_keys(self, timeout_s: float, wake: threading.Event) -> list[str]:
         """Wait for key presses and return them. Return early if `wake` is set, and clear it."""
@@ -59,11 +59,11 @@ class Keyboard:
                 return keys
 
     def _read(self) -> list[str]:
-        if self._source is None:
+        if self._terminal_input is None:
             return []
         # A terminal sends a whole sequence at a time, so a trailing escape is the Escape key.
-        presses = [*self._source.read_keys(), *self._source.flush_keys()]
-        if self._source.closed:
+        presses = [*self._terminal_input.read_keys(), *self._terminal_input.flush_keys()]
+        if self._terminal_input.closed:
             # Once the terminal is gone, there is no other way to quit.
             return ["q"]
         return list(key_names(presses))

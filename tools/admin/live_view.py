@@ -24,7 +24,7 @@ from ..observe.sentences import describe_event
 from .dashboard import Dashboard, Row
 from .failures import AdminError
 from .keyboard import Keyboard, raw_keyboard
-from .load_samples import Sample, read_first_plan, sample_node_rows
+from .load_samples import NodeInfoSample, read_plan_from_any_node, sample_node_rows
 from .node_states import collect_node_states
 from .screen import Json
 from .topology import Cluster
@@ -32,7 +32,12 @@ from .topology import Cluster
 _ENTER_ALTERNATE_SCREEN: Final = "\033[?1049h\033[?25l"
 _LEAVE_ALTERNATE_SCREEN: Final = "\033[?25h\033[?1049l"
 _REDRAW_INTERVAL_S: Final = 1.0
-_HEALTH_BY_FAULT: Final = {"kill": "down", "pause": "paused", "isolate": "cut off", "slow": "slow"}
+_HEALTH_LABEL_BY_FAULT: Final = {
+    "kill": "down",
+    "pause": "paused",
+    "isolate": "cut off",
+    "slow": "slow",
+}
 #: Events left out of the log, because every node reports them and the table already shows them.
 _UNLOGGED_EVENTS: Final = frozenset({"state", "epoch", "healthy"})
 
@@ -49,16 +54,16 @@ class LiveView:
     ) -> None:
         self._cluster = cluster
         self._interval_s = interval_s
-        self._control = control
+        self._control_client = control
         self._dashboard = Dashboard(control is not None, notes)
-        self._callbacks: SimpleQueue[Callable[[], None]] = SimpleQueue()
+        self._pending_ui_callbacks: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self._has_callbacks = threading.Event()
         self._stopped = threading.Event()
         self.update_count = 0
 
     def run(self, count: int | None = None) -> int:
         """Run until the user quits or `count` updates are done. Return the number of updates."""
-        tasks = [self._poll_forever, *([self._stream_events] if self._control else [])]
+        tasks = [self._poll_forever, *([self._stream_events] if self._control_client else [])]
         for task in tasks:
             threading.Thread(target=task, daemon=True).start()
         with ThreadPoolExecutor(1) as executor, _alternate_screen(), raw_keyboard() as keyboard:
@@ -72,25 +77,25 @@ class LiveView:
 
     def _redraw_and_handle_input(self, executor: ThreadPoolExecutor, keyboard: Keyboard) -> None:
         width, height = shutil.get_terminal_size()
-        lines = "\033[K\r\n".join(self._dashboard.lines(width, height))
+        lines = "\033[K\r\n".join(self._dashboard.render_lines(width, height))
         sys.stdout.write(f"\033[H{lines}\033[K\033[J")
         sys.stdout.flush()
         for key in keyboard.wait_for_keys(_REDRAW_INTERVAL_S, self._has_callbacks):
             action = self._dashboard.handle_key(key)
             if action is not None:
                 executor.submit(self._perform_action, *action)
-        while not self._callbacks.empty():
-            self._callbacks.get()()
+        while not self._pending_ui_callbacks.empty():
+            self._pending_ui_callbacks.get()()
 
     def _schedule_callback(self, callback: Callable[[], None]) -> None:
         """Schedule a callback to run in the drawing thread."""
-        self._callbacks.put(callback)
+        self._pending_ui_callbacks.put(callback)
         self._has_callbacks.set()
 
     # --- background threads -----------------------------------------------------------------------
 
     def _poll_forever(self) -> None:
-        samples: dict[str, Sample] = {}
+        samples: dict[str, NodeInfoSample] = {}
         states: ClusterSnapshot = {}
         while not self._stopped.is_set():
             started_s = time.monotonic()
@@ -98,9 +103,9 @@ class LiveView:
             plan = None
             with contextlib.suppress(AdminError):
                 self._cluster.refresh()
-                rows = self._with_faults(sample_node_rows(self._cluster, samples))
-                plan = read_first_plan(self._cluster, samples)
-                if self._control is None:
+                rows = self._annotate_rows_with_faults(sample_node_rows(self._cluster, samples))
+                plan = read_plan_from_any_node(self._cluster, samples)
+                if self._control_client is None:
                     states = self._log_state_changes(states)
             self._schedule_callback(partial(self._apply_update, rows, plan))
             self._stopped.wait(max(self._interval_s - (time.monotonic() - started_s), 0.05))
@@ -118,12 +123,12 @@ class LiveView:
                 self._log_event(event.text)
         return after
 
-    def _with_faults(self, rows: list[dict[str, Json]]) -> list[Row]:
+    def _annotate_rows_with_faults(self, rows: list[dict[str, Json]]) -> list[Row]:
         """Add node numbers and injected faults to the rows."""
-        if self._control is None:
+        if self._control_client is None:
             return list(rows)
         try:
-            nodes = self._control.describe()["nodes"]
+            nodes = self._control_client.describe()["nodes"]
         except LocalServerError:
             return list(rows)
         assert isinstance(nodes, list)
@@ -131,15 +136,15 @@ class LiveView:
         found: list[Row] = []
         for row in rows:
             node = known.get(str(row["address"]), {})
-            health = _HEALTH_BY_FAULT.get(str(node.get("fault")), row["health"])
+            health = _HEALTH_LABEL_BY_FAULT.get(str(node.get("fault")), row["health"])
             found.append({**row, "number": node.get("n"), "health": health})
         return found
 
     def _stream_events(self) -> None:
         """Stream events from the control port into the event log."""
-        assert self._control is not None
+        assert self._control_client is not None
         with contextlib.suppress(LocalServerError, OSError):
-            for event in self._control.events(is_quiet=True):
+            for event in self._control_client.events(is_quiet=True):
                 if text := describe_event(event):
                     self._log_event(text)
 
@@ -148,14 +153,14 @@ class LiveView:
         self._schedule_callback(lambda: self._dashboard.events.append(f"{clock}  {text}"))
 
     def _perform_action(self, verb: str, row: Row) -> None:
-        assert self._control is not None
+        assert self._control_client is not None
         if verb == "pause" and row["health"] in ("paused", "slow", "cut off"):
             verb = "heal"
         try:
             if verb == "shape":
-                self._control.send_action("/shape", **row)
+                self._control_client.send_action("/shape", **row)
             else:
-                self._control.send_action(f"/nodes/{row['number']}/{verb}")
+                self._control_client.send_action(f"/nodes/{row['number']}/{verb}")
         except LocalServerError as failure:
             text = str(failure)
             self._schedule_callback(lambda: setattr(self._dashboard, "message", text))

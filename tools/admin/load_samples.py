@@ -17,19 +17,19 @@ from .topology import Cluster, Member
 
 
 @frozen
-class Sample:
+class NodeInfoSample:
     """The statistics of a node at one moment."""
 
     taken_at_s: float
     info: Mapping[str, str]
 
-    def number(self, name: str) -> int:
+    def info_int(self, name: str) -> int:
         """Return a numeric field, or 0 if it is missing."""
         text = self.info.get(name, "0")
         return int(text) if text.lstrip("-").isdigit() else 0
 
     @property
-    def calls(self) -> Counter[str]:
+    def calls_by_command(self) -> Counter[str]:
         """The number of calls per command, excluding the commands that monitoring tools use."""
         found = Counter[str]()
         for name, value in self.info.items():
@@ -39,14 +39,14 @@ class Sample:
         return found
 
     @property
-    def requests(self) -> int:
-        return self.calls.total()
+    def request_count(self) -> int:
+        return self.calls_by_command.total()
 
     @property
-    def offset(self) -> int:
+    def replication_offset(self) -> int:
         """The node's replication offset."""
         is_replica = "slave_repl_offset" in self.info
-        return self.number("slave_repl_offset" if is_replica else "master_repl_offset")
+        return self.info_int("slave_repl_offset" if is_replica else "master_repl_offset")
 
     @property
     def keys_by_database(self) -> dict[int, int]:
@@ -57,7 +57,7 @@ class Sample:
         }
 
     @property
-    def keys(self) -> int:
+    def key_count(self) -> int:
         return sum(self.keys_by_database.values())
 
 
@@ -70,28 +70,28 @@ class NodeLoad:
     hit_percent: float | None
 
 
-def load_between(before: Sample | None, after: Sample) -> NodeLoad:
+def load_between(before: NodeInfoSample | None, after: NodeInfoSample) -> NodeLoad:
     """Return the rates between two samples, or the node's own figures if `before` is None."""
-    hits, misses = after.number("keyspace_hits"), after.number("keyspace_misses")
+    hits, misses = after.info_int("keyspace_hits"), after.info_int("keyspace_misses")
     if before is None:
-        rate = float(after.number("instantaneous_ops_per_sec"))
+        rate = float(after.info_int("instantaneous_ops_per_sec"))
     else:
-        hits -= before.number("keyspace_hits")
-        misses -= before.number("keyspace_misses")
-        done = after.requests - before.requests
+        hits -= before.info_int("keyspace_hits")
+        misses -= before.info_int("keyspace_misses")
+        done = after.request_count - before.request_count
         rate = max(0.0, done / max(0.001, after.taken_at_s - before.taken_at_s))
     looked_up = hits + misses
     return NodeLoad(rate, 100 * hits / looked_up if looked_up > 0 and hits >= 0 else None)
 
 
-def sample_all(nodes: Sequence[Member], section: str) -> dict[str, Sample | None]:
+def sample_all(nodes: Sequence[Member], section: str) -> dict[str, NodeInfoSample | None]:
     """Fetch an INFO section from all nodes concurrently. Unreachable nodes map to None."""
 
-    def sample(node: Member) -> Sample | None:
+    def sample(node: Member) -> NodeInfoSample | None:
         if not node.is_reachable:
             return None
         try:
-            return Sample(time.monotonic(), node.connection.info(section))
+            return NodeInfoSample(time.monotonic(), node.connection.info(section))
         except AdminError:
             return None
 
@@ -100,14 +100,14 @@ def sample_all(nodes: Sequence[Member], section: str) -> dict[str, Sample | None
 
 
 def durable_shards_from_samples(
-    nodes: Sequence[Member], samples: Mapping[str, Sample | None]
+    nodes: Sequence[Member], samples: Mapping[str, NodeInfoSample | None]
 ) -> list[DurableShard]:
     """Return the durable shards, based on samples of INFO replication."""
     seen = []
     for node in nodes:
         sample = samples.get(node.node_id)
         info = {} if sample is None else sample.info
-        line = node.line
+        line = node.nodes_line
         seen.append(
             ObservedNode(
                 node.name,
@@ -121,12 +121,18 @@ def durable_shards_from_samples(
     return durable_shards(seen)
 
 
-def replication_lag_bytes(replica: Sample | None, primary: Sample | None) -> int | None:
+def replication_lag_bytes(
+    replica: NodeInfoSample | None, primary: NodeInfoSample | None
+) -> int | None:
     """Return a replica's lag in bytes, or None if either sample is missing.
 
     The result is clamped to 0, because a replica that was sampled later can appear to be ahead.
     """
-    return max(0, primary.offset - replica.offset) if replica and primary else None
+    return (
+        max(0, primary.replication_offset - replica.replication_offset)
+        if replica and primary
+        else None
+    )
 
 
 def base_node_fields(cluster: Cluster, node: Member) -> dict[str, Json]:
@@ -136,21 +142,23 @@ def base_node_fields(cluster: Cluster, node: Member) -> dict[str, Json]:
         "id": node.node_id,
         "role": "primary" if node.is_primary else "replica",
         "health": cluster.health_of(node),
-        "slots": len(node.line.slots),
-        "slot_ranges": node.line.slots.text(),
+        "slots": len(node.nodes_line.slots),
+        "slot_ranges": node.nodes_line.slots.text(),
     }
 
 
-def sample_node_rows(cluster: Cluster, samples: dict[str, Sample]) -> list[dict[str, Json]]:
+def sample_node_rows(cluster: Cluster, samples: dict[str, NodeInfoSample]) -> list[dict[str, Json]]:
     """Return a row for each node, and update `samples` for the next call."""
-    ordered = cluster.in_order
+    ordered = cluster.nodes_grouped_by_shard
     fresh = sample_all(ordered, "everything")
     shards = {shard.nodes[0]: shard for shard in durable_shards_from_samples(ordered, fresh)}
     rows = []
     for node in ordered:
         sample = fresh[node.node_id]
         row = base_node_fields(cluster, node) | _stats_fields(sample, samples.get(node.node_id))
-        row["lag_bytes"] = replication_lag_bytes(sample, fresh.get(node.line.primary_id or ""))
+        row["lag_bytes"] = replication_lag_bytes(
+            sample, fresh.get(node.nodes_line.primary_id or "")
+        )
         shard = shards.get(node.name)
         row["durable"] = None if shard is None else shard.as_json()
         if sample:
@@ -164,12 +172,14 @@ def sample_node_rows(cluster: Cluster, samples: dict[str, Sample]) -> list[dict[
     return rows
 
 
-def read_first_plan(cluster: Cluster, samples: Mapping[str, Sample]) -> ClusterPlanReply | None:
+def read_plan_from_any_node(
+    cluster: Cluster, samples: Mapping[str, NodeInfoSample]
+) -> ClusterPlanReply | None:
     """Return the plan from the first node that reports one.
 
     `samples` comes from `sample_node_rows()`.
     """
-    for node in cluster.reachable:
+    for node in cluster.reachable_nodes:
         sample = samples.get(node.node_id)
         if sample is not None and "cluster_plan_state" in sample.info:
             with suppress(AdminError):
@@ -177,7 +187,7 @@ def read_first_plan(cluster: Cluster, samples: Mapping[str, Sample]) -> ClusterP
     return None
 
 
-def _stats_fields(sample: Sample | None, before: Sample | None) -> dict[str, Json]:
+def _stats_fields(sample: NodeInfoSample | None, before: NodeInfoSample | None) -> dict[str, Json]:
     if sample is None:
         names = ("ops_per_second", "hit_percent", "memory_bytes", "memory_limit_bytes", "keys")
         return dict.fromkeys((*names, "clients", "link"))
@@ -185,9 +195,9 @@ def _stats_fields(sample: Sample | None, before: Sample | None) -> dict[str, Jso
     return {
         "ops_per_second": round(load.ops_per_second, 1),
         "hit_percent": None if load.hit_percent is None else round(load.hit_percent, 1),
-        "memory_bytes": sample.number("used_memory"),
-        "memory_limit_bytes": sample.number("maxmemory"),
-        "keys": sample.keys,
-        "clients": sample.number("connected_clients"),
+        "memory_bytes": sample.info_int("used_memory"),
+        "memory_limit_bytes": sample.info_int("maxmemory"),
+        "keys": sample.key_count,
+        "clients": sample.info_int("connected_clients"),
         "link": sample.info.get("master_link_status"),
     }

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from ...slots.plan_moves import SlotMove
 from ...slots.slotset import SlotSet
 from .moving import MoveOptions, MoveStatistics, SlotMover
-from .screen import Json, Screen, format_count, format_size
+from .screen import CommandOutput, Json, format_count, format_size
 from .slot_announcements import make_owner_reannouncer
 from .topology import Cluster
 from .waiting import wait_for_agreement
@@ -23,7 +23,7 @@ def slots_by_node_pair(moves: Sequence[SlotMove]) -> dict[tuple[str, str], SlotS
     return {pair: SlotSet.of(each) for pair, each in slots.items()}
 
 
-def show_moves(cluster: Cluster, moves: Sequence[SlotMove], screen: Screen) -> None:
+def show_moves(cluster: Cluster, moves: Sequence[SlotMove], screen: CommandOutput) -> None:
     """Print one line for each pair of source and target."""
     for (source_id, target_id), slots in slots_by_node_pair(moves).items():
         source, target = cluster.by_id(source_id), cluster.by_id(target_id)
@@ -47,14 +47,20 @@ def planned_moves_json(cluster: Cluster, moves: Sequence[SlotMove]) -> list[Json
 
 
 def execute_moves(
-    cluster: Cluster, moves: Sequence[SlotMove], options: MoveOptions, screen: Screen, label: str
+    cluster: Cluster,
+    moves: Sequence[SlotMove],
+    options: MoveOptions,
+    screen: CommandOutput,
+    label: str,
 ) -> MoveStatistics:
     """Move the slots, and wait until all nodes agree on the new owners."""
     stats = SlotMover(cluster, options, screen).execute(moves, label)
     wait_for_agreement(
         cluster, options.timeout_s, screen, make_owner_reannouncer(cluster, moves, screen)
     )
-    method_text = "atomically" if stats.atomic_slots == stats.slots else f"with {stats.keys:,} keys"
+    method_text = (
+        "atomically" if stats.atomically_moved_slots == stats.slots else f"with {stats.keys:,} keys"
+    )
     per_second = stats.slots / stats.seconds if stats.seconds else 0.0
     text = f"{format_count(stats.slots, 'slot')} moved {method_text} in {stats.seconds:.1f} s"
     screen.print_result(f"{text}, {per_second:,.0f} slots/s", "green")
@@ -64,7 +70,7 @@ def execute_moves(
 def move_stats_json(stats: MoveStatistics) -> dict[str, Json]:
     return {
         "slots_moved": stats.slots,
-        "slots_moved_atomically": stats.atomic_slots,
+        "slots_moved_atomically": stats.atomically_moved_slots,
         "keys_moved": stats.keys,
         "seconds": round(stats.seconds, 3),
     }

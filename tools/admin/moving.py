@@ -27,12 +27,12 @@ from ...slots.slotset import SlotSet
 from ..common.wire import Argument, Reply
 from .connection import Connection
 from .failures import AdminError, ReplyError, UnreachableError
-from .screen import ProgressCallback, Screen
+from .screen import CommandOutput, ProgressCallback
 from .topology import Cluster, Member, read_cluster_nodes, require_reachable
 
 #: Maximum number of slots per atomic migration: large enough to be fast, but small enough to keep
 #: the progress bar moving.
-ATOMIC_SLOTS_MAX: Final = 512
+ATOMIC_MIGRATION_SLOTS_MAX: Final = 512
 _MAX_RETRIES: Final = 3
 _POLL_INTERVAL_S: Final = 0.02
 _ALREADY_OWNER_ERROR: Final = "already the owner"
@@ -56,7 +56,7 @@ class MoveStatistics:
 
     slots: int = 0
     keys: int = 0
-    atomic_slots: int = 0
+    atomically_moved_slots: int = 0
     seconds: float = 0.0
 
 
@@ -65,7 +65,7 @@ def read_migration_jobs(connection: Connection) -> list[SlotMigrationJob]:
     try:
         entries = connection.call_list("CLUSTER", "GETSLOTMIGRATIONS")
     except ReplyError as failure:
-        if failure.kind in ("NOAUTH", "NOPERM", "WRONGPASS"):
+        if failure.error_code in ("NOAUTH", "NOPERM", "WRONGPASS"):
             raise
         return []
     return parse_migration_jobs(entries)
@@ -77,8 +77,8 @@ class SlotMover:
 
     cluster: Cluster
     options: MoveOptions
-    screen: Screen
-    moved: MoveStatistics = field(factory=MoveStatistics)
+    screen: CommandOutput
+    stats: MoveStatistics = field(factory=MoveStatistics)
     #: Connections with a long timeout, keyed by node ID and database.
     _migrate_connections: dict[tuple[str, int], Connection] = field(factory=dict)
     _supports_atomic: dict[str, bool] = field(factory=dict)
@@ -99,9 +99,9 @@ class SlotMover:
                     slots = [move.slot for move in group]
                     self._move_slots_between(source, target, slots, advance)
         finally:
-            self.moved.seconds += time.monotonic() - started_s
+            self.stats.seconds += time.monotonic() - started_s
             self.close()
-        return self.moved
+        return self.stats
 
     def close(self) -> None:
         """Close the connections that were opened for MIGRATE."""
@@ -112,7 +112,7 @@ class SlotMover:
         self, source: Member, target: Member, slots: Sequence[int], advance: ProgressCallback
     ) -> None:
         if self._can_migrate_atomically(source, target):
-            for chunk in _chunks(slots):
+            for chunk in _slot_batches(slots):
                 self._migrate_atomically(source, target, SlotSet.of(chunk), advance)
             return
         for slot in slots:
@@ -180,8 +180,8 @@ class SlotMover:
     def _record_atomic_migration(
         self, slots: SlotSet, target: Member, advance: ProgressCallback
     ) -> None:
-        self.moved.slots += len(slots)
-        self.moved.atomic_slots += len(slots)
+        self.stats.slots += len(slots)
+        self.stats.atomically_moved_slots += len(slots)
         advance(len(slots), f"to {target.name}")
 
     def _wait_for_job(self, source: Member, name: str) -> None:
@@ -205,7 +205,7 @@ class SlotMover:
             if time.monotonic() > deadline_s:
                 raise AdminError(
                     f"{target.name} still does not own {missing.text()}",
-                    f"before you try again, run: {self.cluster.command('check')}",
+                    f"before you try again, run: {self.cluster.hint_command_line('check')}",
                 )
             time.sleep(_POLL_INTERVAL_S)
 
@@ -214,19 +214,19 @@ class SlotMover:
     def move_slot(self, slot: int, source: Member, target: Member) -> None:
         """Move one slot, resuming from whatever state an earlier attempt left it in."""
         try:
-            if self._open(slot, source, target):
-                self.moved.keys += self.move_keys(slot, source, target)
+            if self._open_slot_migration(slot, source, target):
+                self.stats.keys += self.move_keys(slot, source, target)
                 target.connection.call("CLUSTER", "SETSLOT", slot, "NODE", target.node_id)
-            self._notify_source(slot, source, target)
+            self._send_new_owner_to_source(slot, source, target)
         except UnreachableError as failure:
             raise AdminError(
                 f"the move of slot {slot} from {source.name} to {target.name} stopped: "
                 f"{failure.text}",
                 _RETRY_HINT,
             ) from None
-        self.moved.slots += 1
+        self.stats.slots += 1
 
-    def _open(self, slot: int, source: Member, target: Member) -> bool:
+    def _open_slot_migration(self, slot: int, source: Member, target: Member) -> bool:
         """Mark the slot as open on both nodes. Return False if the target already owns it."""
         try:
             target.connection.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id)
@@ -242,7 +242,7 @@ class SlotMover:
             raise
         return True
 
-    def _notify_source(self, slot: int, source: Member, target: Member) -> None:
+    def _send_new_owner_to_source(self, slot: int, source: Member, target: Member) -> None:
         """Notify the source of the slot's new owner.
 
         Only the source has to be updated immediately. Other nodes are updated via gossip (see
@@ -260,10 +260,12 @@ class SlotMover:
     def move_keys(self, slot: int, source: Member, target: Member) -> int:
         """Move all of a slot's keys to the target, and return the number of keys moved."""
         databases = non_empty_databases(source.connection)
-        return sum(self._move_keys(slot, source, target, each) for each in databases)
+        return sum(self._move_keys_in_database(slot, source, target, each) for each in databases)
 
-    def _move_keys(self, slot: int, source: Member, target: Member, database: int) -> int:
-        connection = self._migrate_connection(source, database)
+    def _move_keys_in_database(
+        self, slot: int, source: Member, target: Member, database: int
+    ) -> int:
+        connection = self._connection_for_migrate(source, database)
         moved = gone = failures = 0
         deadline_s = time.monotonic() + self.options.timeout_s
         while True:
@@ -286,7 +288,7 @@ class SlotMover:
                         raise
                 else:
                     failures += 1
-                    if failure.kind != "IOERR" or failures > _MAX_RETRIES:
+                    if failure.error_code != "IOERR" or failures > _MAX_RETRIES:
                         raise
                 time.sleep(_POLL_INTERVAL_S)
                 continue
@@ -303,8 +305,8 @@ class SlotMover:
         self, connection: Connection, target: Member, keys: Sequence[bytes], *, should_replace: bool
     ) -> bool:
         """Run MIGRATE. Return False if none of the keys existed."""
-        access = self.cluster.access
-        address = target.line.address
+        access = self.cluster.connection_options
+        address = target.nodes_line.address
         args: list[Argument] = ["MIGRATE", address.host, address.port, "", connection.database]
         args.append(self.options.migrate_timeout_ms)
         if should_replace or self.options.should_replace:
@@ -316,7 +318,7 @@ class SlotMover:
         self, source: Member, target: Member, keys: Sequence[bytes], database: int
     ) -> int:
         """Move keys individually after a BUSYKEY error, replacing those with identical values."""
-        connection = self._migrate_connection(source, database)
+        connection = self._connection_for_migrate(source, database)
         moved = 0
         for key in keys:
             try:
@@ -324,7 +326,9 @@ class SlotMover:
             except ReplyError as failure:
                 if "BUSYKEY" not in failure.reply:
                     raise
-                if _dump(connection, key) != _dump(self._migrate_connection(target, database), key):
+                if _dump(connection, key) != _dump(
+                    self._connection_for_migrate(target, database), key
+                ):
                     raise AdminError(
                         f"the key {key.decode(errors='backslashreplace')!r} is on {source.name} "
                         f"and on {target.name} with different values",
@@ -334,13 +338,17 @@ class SlotMover:
                 moved += self._migrate(connection, target, [key], should_replace=True)
         return moved
 
-    def _migrate_connection(self, node: Member, database: int) -> Connection:
+    def _connection_for_migrate(self, node: Member, database: int) -> Connection:
         """Return a connection whose timeout is longer than the MIGRATE timeout."""
         found = self._migrate_connections.get((node.node_id, database))
         if found is None:
-            seconds = self.options.migrate_timeout_ms / 1000 + self.cluster.access.timeout_s
+            seconds = (
+                self.options.migrate_timeout_ms / 1000 + self.cluster.connection_options.timeout_s
+            )
             found = Connection(
-                node.line.address, self.cluster.access.with_timeout(seconds), database
+                node.nodes_line.address,
+                self.cluster.connection_options.with_timeout(seconds),
+                database,
             )
             self._migrate_connections[node.node_id, database] = found
         return found
@@ -354,9 +362,9 @@ def non_empty_databases(connection: Connection) -> list[int]:
 
 def _dump(connection: Connection, key: bytes) -> Reply:
     """Return the serialized value of a key, even if its slot is still being imported."""
-    return connection.replies([("ASKING",), ("DUMP", key)])[1]
+    return connection.call_pipeline([("ASKING",), ("DUMP", key)])[1]
 
 
-def _chunks(slots: Sequence[int]) -> Iterator[Sequence[int]]:
-    for start in range(0, len(slots), ATOMIC_SLOTS_MAX):
-        yield slots[start : start + ATOMIC_SLOTS_MAX]
+def _slot_batches(slots: Sequence[int]) -> Iterator[Sequence[int]]:
+    for start in range(0, len(slots), ATOMIC_MIGRATION_SLOTS_MAX):
+        yield slots[start : start + ATOMIC_MIGRATION_SLOTS_MAX]

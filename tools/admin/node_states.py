@@ -18,7 +18,7 @@ def collect_node_states(cluster: Cluster, before: ClusterSnapshot) -> dict[str, 
 
 
 def _read_node_state(node: Member, before: NodeState | None) -> NodeState:
-    line = node.line
+    line = node.nodes_line
     try:
         info = (
             parse_info_fields(node.connection.call_str("CLUSTER", "INFO"))
@@ -38,7 +38,7 @@ def _read_node_state(node: Member, before: NodeState | None) -> NodeState:
         primary_id,
         line.slots,
         line.config_epoch,
-        {other.node_id: other.failure_flag or "ok" for other in node.lines.values()},
+        {other.node_id: other.failure_flag or "ok" for other in node.lines_by_node_id.values()},
         {**line.migrating, **line.importing},
         info.get("cluster_state", ""),
         int(info.get(VOTE_REQUESTS_FIELD, 0)),

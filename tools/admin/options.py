@@ -224,7 +224,7 @@ def parse_connection_options(options: argparse.Namespace) -> ConnectionOptions:
     )
 
 
-def command_line_with(options: argparse.Namespace, **changes: object) -> str:
+def command_line_with_options(options: argparse.Namespace, **changes: object) -> str:
     """Return the user's command line with some options changed, for a hint.
 
     A password is replaced with `--askpass`.

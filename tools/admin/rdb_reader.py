@@ -12,8 +12,8 @@ from ...node.formats.rdb import (
     SnapshotSink,
     encode_value,
 )
-from ...node.formats.rdb.metadata import METADATA_FIELD, read_metadata_untrusted
-from ...node.formats.rdb.payload import encode_module_body
+from ...node.formats.rdb.metadata import METADATA_AUX_FIELD, read_metadata_untrusted
+from ...node.formats.rdb.payload import payload_from_module_body
 from ...node.formats.rdb.values_read import LoadedValue
 from ...node.platforms import shell
 from ...slots.hashing import key_slot
@@ -29,19 +29,19 @@ class RdbKey(NamedTuple):
     name: bytes
     slot: int
     #: The name of the module type, or an empty string for built-in types.
-    module: str
+    module_type_name: str
     #: For a module type, the raw bytes from the file, since the extension that decodes them may
     #: only be installed on the nodes.
     value: LoadedValue
     expire_at_ms: int | None
     idle_s: int | None = None
-    frequency: int | None = None
+    lfu_frequency: int | None = None
 
     def payload(self) -> bytes:
         """Return the serialized value to pass to RESTORE."""
         assert self.value is not None
-        if self.module and isinstance(self.value, bytes):
-            return encode_module_body(self.value)
+        if self.module_type_name and isinstance(self.value, bytes):
+            return payload_from_module_body(self.value)
         return encode_value(self.value)
 
     def has_expired(self, now_ms: int) -> bool:
@@ -63,19 +63,19 @@ class RdbFile(SnapshotSink):
     def __init__(self, path: Path, slots: SlotSet, expected_count: int | None = None) -> None:
         """Keys outside `slots` are skipped, since a node may hold keys in slots it doesn't own."""
         self.path = path
-        self._slots = slots
-        self._expected_count = expected_count
+        self._owned_slots = slots
+        self._expected_key_count = expected_count
         self._pending_keys: list[RdbKey] = []
-        self.count = self.unowned_key_count = self.no_eviction_count = 0
+        self.key_count = self.unowned_key_count = self.no_eviction_count = 0
         self.functions: set[bytes] = set()
         #: Extension metadata: maps (database, name) to the command that recreates the item.
         self.extension_metadata: dict[tuple[int, bytes], list[bytes]] = {}
         #: The modules that have saved data outside of keys.
-        self.modules: set[str] = set()
+        self.modules_with_aux_data: set[str] = set()
 
     def keys(self, advance: ProgressCallback) -> Iterator[list[RdbKey]]:
         """Read the file and yield its keys in batches. Raise AdminError if it is corrupt."""
-        self.count = self.unowned_key_count = self.no_eviction_count = 0
+        self.key_count = self.unowned_key_count = self.no_eviction_count = 0
         try:
             options = ReadOptions(total_bytes=self.path.stat().st_size, skips_modules=True)
             reader = SnapshotReader(options, self)
@@ -92,25 +92,26 @@ class RdbFile(SnapshotSink):
             hint = f"inspect it with '{check}'; use another backup"
             raise AdminError(f"{self.path} is corrupt: {failure}", hint) from None
         yield self._take_pending_keys()
-        if self._expected_count not in (None, self.count):
+        if self._expected_key_count not in (None, self.key_count):
             raise AdminError(
-                f"{self.path} has {self.count} keys, but the backup saved {self._expected_count}",
+                f"{self.path} has {self.key_count} keys, but the backup saved "
+                f"{self._expected_key_count}",
                 "use another backup",
             )
 
     def _take_pending_keys(self) -> list[RdbKey]:
-        found = [key for key in self._pending_keys if key.slot in self._slots]
-        self.count += len(found)
+        found = [key for key in self._pending_keys if key.slot in self._owned_slots]
+        self.key_count += len(found)
         self.unowned_key_count += len(self._pending_keys) - len(found)
         self._pending_keys = []
         return found
 
     def on_aux(self, name: bytes, value: bytes) -> None:
-        if name == METADATA_FIELD:
+        if name == METADATA_AUX_FIELD:
             database, item_name, command = read_metadata_untrusted(value)
             self.extension_metadata[database, item_name] = command
 
-    def on_no_eviction(self) -> None:
+    def on_no_evict_flag(self) -> None:
         self.no_eviction_count += 1
 
     def on_function(self, code: bytes) -> None:
@@ -118,9 +119,9 @@ class RdbFile(SnapshotSink):
 
     def on_module_skipped(self, name: str, key: bytes | None) -> None:
         if key is None:
-            self.modules.add(name)
+            self.modules_with_aux_data.add(name)
 
-    def on_module_value(
+    def on_skipped_module_value(
         self, database: int, key: bytes, name: str, body: bytes, expire_at_ms: int | None
     ) -> None:
         self._pending_keys.append(RdbKey(database, key, key_slot(key), name, body, expire_at_ms))

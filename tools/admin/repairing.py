@@ -19,7 +19,7 @@ from ..common.wire import Argument
 from .diagnosis import collect_node_views, format_slot_ranges, open_slots, unowned_or_disputed_slots
 from .failures import AdminError
 from .moving import SlotMover
-from .screen import Screen, format_count
+from .screen import CommandOutput, format_count
 from .topology import Cluster, Member, join_node_names
 from .waiting import wait_until
 
@@ -36,18 +36,18 @@ def plan_repairs(
         with_unreachable_primaries=with_unreachable,
         search_several_owners=search_keys,
     )
-    if plan.refusal is plan_fix.NoRepairReason.UNREACHABLE_PRIMARIES:
+    if plan.no_repair_reason is plan_fix.NoRepairReason.UNREACHABLE_PRIMARIES:
         lost = [node for node in cluster.primaries if not node.is_reachable]
         raise AdminError(
-            f"repairs are needed, but {plan.refusal.value}: {join_node_names(lost)}",
+            f"repairs are needed, but {plan.no_repair_reason.value}: {join_node_names(lost)}",
             # Promote replicas first, or `fix` would also reassign the slots that they could serve.
             cluster.lost_primary_hint(
                 max(lost, key=lambda node: sum(r.is_reachable for r in cluster.replicas_of(node)))
             ),
         )
-    if plan.refusal is not None:
+    if plan.no_repair_reason is not None:
         raise AdminError(
-            plan.refusal.value, "start a primary, or promote a replica with --takeover"
+            plan.no_repair_reason.value, "start a primary, or promote a replica with --takeover"
         )
     return plan
 
@@ -74,13 +74,13 @@ def describe_action(action: plan_fix.RepairAction, cluster: Cluster) -> str:
                 f"finish moving slot {action.slot} from {name(action.source_id)} "
                 f"to {name(action.target_id)}"
             )
-        case plan_fix.CloseSlot():
+        case plan_fix.SetSlotStable():
             return f"close slot {action.slot} on {name(action.node_id)}"
 
 
 def _new_owner_if_empty_slot(repair: plan_fix.SlotRepair) -> str | None:
     """Return the new owner's ID if the repair only assigns an empty slot, otherwise None."""
-    is_empty = repair.case is plan_fix.SlotProblem.UNCOVERED_WITHOUT_KEYS
+    is_empty = repair.problem is plan_fix.SlotProblem.UNCOVERED_WITHOUT_KEYS
     return repair.owner_id if is_empty and len(repair.actions) == 1 else None
 
 
@@ -93,7 +93,7 @@ def summarize_repairs(
     for new_owner_id, group in groupby(repairs, _new_owner_if_empty_slot):
         if new_owner_id is None:
             for repair in group:
-                findings.append(f"slot {repair.slot}: {repair.case.value}")
+                findings.append(f"slot {repair.slot}: {repair.problem.value}")
                 actions += [describe_action(action, cluster) for action in repair.actions]
         else:
             slots = SlotSet.of(repair.slot for repair in group)
@@ -107,7 +107,7 @@ def summarize_repairs(
 class Repairer:
     cluster: Cluster
     mover: SlotMover
-    screen: Screen
+    screen: CommandOutput
 
     def execute(self, repairs: Sequence[plan_fix.SlotRepair]) -> None:
         with closing(self.mover), self.screen.progress_bar("repairing", len(repairs)) as advance:
@@ -128,7 +128,7 @@ class Repairer:
     def _drop_slot_claims(self, repair: plan_fix.SlotRepair) -> None:
         if any(isinstance(action, plan_fix.TakeSlot) for action in repair.actions):
             for action in repair.actions:
-                if isinstance(action, plan_fix.SetSlotOwner) and action.drops_claim:
+                if isinstance(action, plan_fix.SetSlotOwner) and action.needs_delslots:
                     self._node(action.node_id).connection.call("CLUSTER", "DELSLOTS", action.slot)
 
     def _node(self, node_id: str) -> Member:
@@ -141,20 +141,20 @@ class Repairer:
             case plan_fix.SetSlotOwner():
                 connection = self._node(action.node_id).connection
                 args = ("CLUSTER", "SETSLOT", action.slot, "NODE", action.owner_id)
-                if action.drops_claim:
+                if action.needs_delslots:
                     # An error means that the claim is already gone.
-                    connection.replies([("CLUSTER", "DELSLOTS", action.slot)])
+                    connection.call_pipeline([("CLUSTER", "DELSLOTS", action.slot)])
                 connection.call(*args)
             case plan_fix.SetSlotImporting():
                 args = ("CLUSTER", "SETSLOT", action.slot, "IMPORTING", action.owner_id)
                 self._node(action.node_id).connection.call(*args)
             case plan_fix.MoveKeys():
                 source, target = self._node(action.source_id), self._node(action.target_id)
-                self.mover.moved.keys += self.mover.move_keys(action.slot, source, target)
+                self.mover.stats.keys += self.mover.move_keys(action.slot, source, target)
             case plan_fix.FinishMigration():
                 source, target = self._node(action.source_id), self._node(action.target_id)
                 self.mover.move_slot(action.slot, source, target)
-            case plan_fix.CloseSlot():
+            case plan_fix.SetSlotStable():
                 node = self._node(action.node_id)
                 node.connection.call("CLUSTER", "SETSLOT", action.slot, "STABLE")
 
@@ -164,7 +164,7 @@ class Repairer:
             # Only touch the slots that need it, because each command rewrites nodes.conf.
             owned = {slot for each in node.slots_by_owner().values() for slot in each}
             stale = tuple(slot for slot in slots if slot in owned) or slots
-            opened = tuple({*node.line.migrating, *node.line.importing} & set(slots))
+            opened = tuple({*node.nodes_line.migrating, *node.nodes_line.importing} & set(slots))
         # Use a transaction, so that the node never serves a slot that it hasn't claimed.
         commands: list[tuple[Argument, ...]] = [
             ("MULTI",),
@@ -174,7 +174,7 @@ class Repairer:
             ("CLUSTER", "BUMPEPOCH"),
             ("EXEC",),
         ]
-        results = node.connection.replies(commands)[-1]
+        results = node.connection.call_pipeline(commands)[-1]
         if isinstance(results, hiredis.ReplyError):
             raise node.connection.reply_error(commands[2], results)
         added = results[1] if isinstance(results, list) else None
@@ -183,7 +183,7 @@ class Repairer:
 
 
 def finish_interrupted_migrations(
-    cluster: Cluster, mover: SlotMover, screen: Screen, *, is_dry_run: bool
+    cluster: Cluster, mover: SlotMover, screen: CommandOutput, *, is_dry_run: bool
 ) -> Sequence[plan_fix.SlotRepair]:
     """Finish interrupted migrations, and return the repairs (planned only, in a dry run).
 
@@ -198,7 +198,7 @@ def finish_interrupted_migrations(
         cluster.refresh()
         return f"the slots {format_slot_ranges(invalid_slots)} have no owner, or more than one"
 
-    hint = f"repair them first: {cluster.command('fix')}"
+    hint = f"repair them first: {cluster.hint_command_line('fix')}"
     wait_until(not_ready_reason, "each slot has one owner", _PROPAGATION_TIMEOUT_S, screen, hint)
     if not open_slots(cluster):
         return ()

@@ -11,7 +11,12 @@ from typing import Any, NamedTuple
 
 from attrs import frozen
 
-from .backup_storage import NODES_FILE, BackupLocation, list_backup_directories, list_backup_files
+from .backup_storage import (
+    MANIFEST_FILE_NAME,
+    BackupLocation,
+    list_backup_directories,
+    list_backup_files,
+)
 
 
 @frozen
@@ -23,7 +28,7 @@ class BackupSummary:
     cluster_id: str | None
     node_ids: frozenset[str]
 
-    def supersedes(self, older: "BackupSummary") -> bool:
+    def can_replace_older(self, older: "BackupSummary") -> bool:
         """Return whether this backup is of the same cluster and has at least half as many keys."""
         if 2 * self.key_count < older.key_count:
             return False
@@ -35,7 +40,7 @@ class BackupSummary:
 class PruneResult(NamedTuple):
     deleted: list[str]
     #: The backups that are kept in addition to the requested number, each with the reason.
-    protected: dict[str, str]
+    kept_backup_reasons: dict[str, str]
 
 
 def summarize_manifest(rows: Sequence[Any]) -> BackupSummary:
@@ -46,10 +51,10 @@ def summarize_manifest(rows: Sequence[Any]) -> BackupSummary:
 
 def read_backup_summary(storage: BackupLocation, directory: str) -> BackupSummary | None:
     """Return the summary of a backup, or None if it has no nodes.json in our format."""
-    if NODES_FILE not in storage.names(directory):
+    if MANIFEST_FILE_NAME not in storage.list_entries(directory):
         return None
     try:
-        return summarize_manifest(json.loads(b"".join(storage.read(directory, NODES_FILE))))
+        return summarize_manifest(json.loads(b"".join(storage.read(directory, MANIFEST_FILE_NAME))))
     except (ValueError, LookupError, TypeError, AttributeError):
         return None
 
@@ -69,9 +74,9 @@ def irreplaceable_backups(backups: Mapping[str, BackupSummary | None]) -> dict[s
     newer: list[BackupSummary] = []
     for directory, summary in backups.items():
         if summary is None:
-            found[directory] = f"its {NODES_FILE} can't be read"
+            found[directory] = f"its {MANIFEST_FILE_NAME} can't be read"
             continue
-        if summary.key_count and not any(each.supersedes(summary) for each in newer):
+        if summary.key_count and not any(each.can_replace_older(summary) for each in newer):
             found[directory] = "no newer backup of the same cluster has at least half as many keys"
         newer.append(summary)
     return found
@@ -86,19 +91,19 @@ def prune_backups(storage: BackupLocation, keep: int, latest: str) -> PruneResul
         directory: list_backup_files(storage, directory)
         for directory in (latest, *list_backup_directories(storage))
     }
-    complete = [directory for directory, names in files.items() if NODES_FILE in names]
+    complete = [directory for directory, names in files.items() if MANIFEST_FILE_NAME in names]
     reasons = irreplaceable_backups(
         {directory: read_backup_summary(storage, directory) for directory in complete}
     )
     pruned, kept = PruneResult([], {}), 1
     for directory, names in files.items():
-        is_complete = NODES_FILE in names
+        is_complete = MANIFEST_FILE_NAME in names
         if directory == latest or not names or (directory > latest and not is_complete):
             continue
         if kept < keep:
             kept += is_complete
         elif directory in reasons:
-            pruned.protected[directory] = reasons[directory]
+            pruned.kept_backup_reasons[directory] = reasons[directory]
         else:
             storage.delete(directory, names)
             pruned.deleted.append(directory)

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from attrs import define, field
 
-from .screen import Screen
+from .screen import CommandOutput
 from .topology import Cluster, Member, require_reachable
 
 
@@ -30,12 +30,12 @@ class TopKeys:
 
 
 def scan_primaries(
-    cluster: Cluster, screen: Screen, label: str, *, batch_size: int, pause_s: float
+    cluster: Cluster, screen: CommandOutput, label: str, *, batch_size: int, pause_s: float
 ) -> Iterator[tuple[Member, list[bytes]]]:
     """Scan all primaries, yielding (node, batch of keys) pairs."""
-    nodes = [node for node in cluster.primaries if node.line.slots]
+    nodes = [node for node in cluster.primaries if node.nodes_line.slots]
     require_reachable(nodes, "to scan all keys")
-    total = sum(node.connection.number("DBSIZE") for node in nodes)
+    total = sum(node.connection.call_for_int("DBSIZE") for node in nodes)
     with screen.progress_bar(label, total) as advance:
         for node in nodes:
             for keys in node.connection.scan(batch_size, pause_s):

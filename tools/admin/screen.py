@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, TextIO
 
 from attrs import field, frozen
 
-from .failures import AdminError, ClassifiedError
+from .failures import AdminError, AdminErrorWithKind
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -26,7 +26,7 @@ Json = str | int | float | bool | None | Sequence["Json"] | Mapping[str, "Json"]
 #: The table width when stdout isn't a terminal.
 _PIPED_OUTPUT_WIDTH: Final = 250
 _WAITING_MESSAGE_INTERVAL_S: Final = 3.0
-_COLOR_CODES: Final = re.compile(r"\033\[[0-9;]*m")
+_COLOR_CODE_PATTERN: Final = re.compile(r"\033\[[0-9;]*m")
 #: Control characters that a terminal would act on, except for tabs and line endings.
 _CONTROL_CHARACTERS: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]|\r(?!\n|\Z)")
 _ANSI_STYLES: Final = {
@@ -44,11 +44,11 @@ class CommandResult:
     """The result of a subcommand, which determines the exit code and the JSON output."""
 
     is_ok: bool
-    fields: Mapping[str, Json] = field(factory=dict)
+    json_fields: Mapping[str, Json] = field(factory=dict)
 
 
 class StyledText(str):
-    """A string containing trusted color codes, which `Screen` must not escape."""
+    """A string containing trusted color codes, which `CommandOutput` must not escape."""
 
     __slots__ = ()
 
@@ -63,7 +63,7 @@ def escape_control_characters(text: str) -> str:
 ProgressCallback = Callable[[int, str], None]
 
 
-class Screen:
+class CommandOutput:
     """The output of a subcommand."""
 
     def __init__(
@@ -181,10 +181,10 @@ class Screen:
         if sys.stdin.readline().strip().lower() not in ("yes", "y"):
             raise AdminError("nothing was changed", hint)
 
-    def finish(self, command: str, report: CommandResult) -> None:
+    def print_json_result(self, command: str, report: CommandResult) -> None:
         """With `--json`, print the document."""
         self._print_if_json(
-            {"command": command, "ok": report.is_ok, "error": None, **report.fields}
+            {"command": command, "ok": report.is_ok, "error": None, **report.json_fields}
         )
 
     def print_error(self, command: str, failure: AdminError) -> None:
@@ -195,7 +195,7 @@ class Screen:
         )
         print(f"  next: {escape_control_characters(failure.hint)}", file=sys.stderr, flush=True)
         error = {"text": failure.text, "next": failure.hint}
-        if isinstance(failure, ClassifiedError):
+        if isinstance(failure, AdminErrorWithKind):
             error = {"kind": failure.kind, **error}
         self._print_if_json({"command": command, "ok": False, "error": error})
 
@@ -203,7 +203,7 @@ class Screen:
         if self.is_json:
             print(json.dumps(document), flush=True)
 
-    def line(self, document: Mapping[str, Json]) -> None:
+    def print_json_line(self, document: Mapping[str, Json]) -> None:
         """Print a line of JSON."""
         print(json.dumps(document), flush=True)
 
@@ -245,4 +245,4 @@ def colorize_cell(text: str, style: str) -> str:
 
 def strip_colors(text: str) -> str:
     """Remove color codes."""
-    return _COLOR_CODES.sub("", text)
+    return _COLOR_CODE_PATTERN.sub("", text)

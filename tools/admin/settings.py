@@ -18,7 +18,7 @@ from ..common.wire import Reply
 from .connection import Connection
 from .failures import ReplyError
 
-ITEM_KINDS: Final = ("user", "setting", "function")
+COMPARED_KINDS: Final = ("user", "setting", "function")
 #: Node-specific settings. `requirepass` is compared as part of the default user instead.
 _NODE_SPECIFIC_SETTINGS: Final = re.compile(
     r"(tls-)?port|bind|bind-source-addr|dir|dbfilename|(cluster|replica|slave)-announce-.*"
@@ -26,7 +26,7 @@ _NODE_SPECIFIC_SETTINGS: Final = re.compile(
     r"|(replica|slave)-priority|cluster-(replica|slave)-no-failover"
 )
 _SECRET_SETTINGS: Final = re.compile(r"masterauth|.*-pass")
-_PASSWORD_HASH: Final = re.compile(r"#([0-9a-f]{8})[0-9a-f]{56}")
+_PASSWORD_HASH_PATTERN: Final = re.compile(r"#([0-9a-f]{8})[0-9a-f]{56}")
 _MAX_SHOWN_LENGTH: Final = 60
 
 
@@ -36,21 +36,21 @@ class Difference:
 
     kind: str
     name: str
-    wanted: str | None
-    found: str | None
+    reference_value: str | None
+    node_value: str | None
 
-    def command(self) -> list[str]:
+    def fix_command(self) -> list[str]:
         """Return the command that makes the node match the reference."""
         match self.kind:
-            case "user" if self.wanted is None:
+            case "user" if self.reference_value is None:
                 return ["ACL", "DELUSER", self.name]
             case "user":
-                return ["ACL", "SETUSER", self.name, "reset", *(self.wanted or "").split()]
+                return ["ACL", "SETUSER", self.name, "reset", *(self.reference_value or "").split()]
             case "setting":
-                return ["CONFIG", "SET", self.name, self.wanted or ""]
-            case _ if self.wanted is None:
+                return ["CONFIG", "SET", self.name, self.reference_value or ""]
+            case _ if self.reference_value is None:
                 return ["FUNCTION", "DELETE", self.name]
-        return ["FUNCTION", "LOAD", "REPLACE", self.wanted or ""]
+        return ["FUNCTION", "LOAD", "REPLACE", self.reference_value or ""]
 
     def format_value(self, value: str | None) -> str:
         """Format a value for display, shortening it and hiding secrets."""
@@ -60,15 +60,15 @@ class Difference:
             return "(secret)" if value and _SECRET_SETTINGS.fullmatch(self.name) else value or '""'
         if self.kind == "function":
             return f"{len(value)} characters of code"
-        text = _PASSWORD_HASH.sub(r"#\1...", value)
+        text = _PASSWORD_HASH_PATTERN.sub(r"#\1...", value)
         return text if len(text) <= _MAX_SHOWN_LENGTH else text[: _MAX_SHOWN_LENGTH - 3] + "..."
 
 
 #: Kind -> name -> value.
-SharedItems = Mapping[str, Mapping[str, str]]
+ClusterWideConfig = Mapping[str, Mapping[str, str]]
 
 
-def read_shared_items(connection: Connection, kinds: Iterable[str]) -> SharedItems:
+def read_cluster_wide_config(connection: Connection, kinds: Iterable[str]) -> ClusterWideConfig:
     """Read the given kinds of items from a node."""
     return {kind: _READERS_BY_KIND[kind](connection) for kind in kinds}
 
@@ -123,8 +123,8 @@ _READERS_BY_KIND: Final = {
 }
 
 
-def find_differences(expected: SharedItems, found: SharedItems) -> list[Difference]:
-    """Return the differences between a node (`found`) and the reference (`wanted`)."""
+def find_differences(expected: ClusterWideConfig, found: ClusterWideConfig) -> list[Difference]:
+    """Return the differences between a node (`found`) and the reference (`reference_value`)."""
     different: list[Difference] = []
     for kind, reference in expected.items():
         own = found[kind]

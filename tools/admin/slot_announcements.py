@@ -17,7 +17,7 @@ from typing import Final
 from ...slots.plan_moves import SlotMove
 from ...slots.slotset import SlotSet
 from .failures import AdminError
-from .screen import Screen, format_count
+from .screen import CommandOutput, format_count
 from .topology import Cluster, Member
 
 #: Gossip takes milliseconds, or half the node timeout if a link has just failed.
@@ -25,7 +25,7 @@ _REANNOUNCE_INTERVAL_S: Final = 3.0
 
 
 def make_owner_reannouncer(
-    cluster: Cluster, moves: Sequence[SlotMove], screen: Screen
+    cluster: Cluster, moves: Sequence[SlotMove], screen: CommandOutput
 ) -> Callable[[], None]:
     """Return a callback that periodically re-announces the new owners while nodes disagree."""
     targets = {move.target_id for move in moves}
@@ -43,7 +43,9 @@ def make_owner_reannouncer(
     return reannounce
 
 
-def _reannounce_owner(cluster: Cluster, target_id: str, moved: SlotSet, screen: Screen) -> None:
+def _reannounce_owner(
+    cluster: Cluster, target_id: str, moved: SlotSet, screen: CommandOutput
+) -> None:
     primaries = [node for node in cluster.primaries if node.is_reachable]
     target = next((node for node in primaries if node.node_id == target_id), None)
     if target is None or len(primaries) < len(cluster.primaries):
@@ -51,17 +53,17 @@ def _reannounce_owner(cluster: Cluster, target_id: str, moved: SlotSet, screen: 
         return
     claimed = SlotSet()
     for node in primaries:
-        claimed |= node.line.slots
+        claimed |= node.nodes_line.slots
     unclaimed = moved - claimed
     _send_setslot(target, unclaimed, target_id, screen)
-    target_slots = moved & (target.line.slots | unclaimed)
+    target_slots = moved & (target.nodes_line.slots | unclaimed)
     for node in primaries:
         if node is not target:
             seen = node.slots_by_owner().get(target_id, SlotSet())
-            _send_setslot(node, target_slots - seen - node.line.slots, target_id, screen)
+            _send_setslot(node, target_slots - seen - node.nodes_line.slots, target_id, screen)
 
 
-def _send_setslot(node: Member, slots: SlotSet, owner_id: str, screen: Screen) -> None:
+def _send_setslot(node: Member, slots: SlotSet, owner_id: str, screen: CommandOutput) -> None:
     if not slots:
         return
     screen.print_progress(

@@ -36,44 +36,44 @@ class Member:
     """A member, with its connection and its view of the cluster."""
 
     connection: Connection
-    line: ClusterNodesLine
+    nodes_line: ClusterNodesLine
     #: This node's view of all members, or empty if the node is unreachable.
-    lines: Mapping[str, ClusterNodesLine] = field(factory=dict)
-    failure: AdminError | None = None
+    lines_by_node_id: Mapping[str, ClusterNodesLine] = field(factory=dict)
+    query_error: AdminError | None = None
 
     @property
     def node_id(self) -> str:
-        return self.line.node_id
+        return self.nodes_line.node_id
 
     @property
     def name(self) -> str:
-        return str(self.line.address)
+        return str(self.nodes_line.address)
 
     @property
     def is_reachable(self) -> bool:
-        return bool(self.lines)
+        return bool(self.lines_by_node_id)
 
     @property
     def is_primary(self) -> bool:
-        return not self.line.is_replica
+        return not self.nodes_line.is_replica
 
     def slots_by_owner(self) -> dict[str, SlotSet]:
         """Return the slots of each owner, according to this node."""
-        return {line.node_id: line.slots for line in self.lines.values() if line.slots}
+        return {line.node_id: line.slots for line in self.lines_by_node_id.values() if line.slots}
 
-    def shape(self) -> TopologySignature:
+    def topology_signature(self) -> TopologySignature:
         """Return the state that all nodes must agree on: members, roles and slots."""
         return tuple(
             (line.node_id, line.primary_id if line.is_replica else None, line.slots.text())
-            for line in sorted(self.lines.values(), key=lambda line: line.node_id)
+            for line in sorted(self.lines_by_node_id.values(), key=lambda line: line.node_id)
             if not line.flags & _UNUSABLE_NODE_FLAGS
         )
 
 
 def _member_sort_key(node: Member) -> tuple[bool, int, str]:
     """Sort key: primaries by their lowest slot, empty primaries, replicas."""
-    slots = node.line.slots
-    return node.line.is_replica, slots.minimum() if slots else SLOT_COUNT, node.name
+    slots = node.nodes_line.slots
+    return node.nodes_line.is_replica, slots.minimum() if slots else SLOT_COUNT, node.name
 
 
 def read_cluster_nodes(connection: Connection) -> dict[str, ClusterNodesLine]:
@@ -84,7 +84,7 @@ class Cluster(AbstractContextManager["Cluster"]):
     """All members known to the node at `seed`."""
 
     def __init__(self, seed: Address, access: ConnectionOptions) -> None:
-        self.access = access.for_seed(seed)
+        self.connection_options = access.with_seed_tls_hostname(seed)
         self.seed = seed
         self.nodes: list[Member] = []
         self._connections: dict[Address, Connection] = {}
@@ -117,7 +117,10 @@ class Cluster(AbstractContextManager["Cluster"]):
             )
 
     def _query_any_node(self) -> tuple[dict[str, ClusterNodesLine], Address]:
-        addresses = [self.seed, *(node.line.address for node in self.nodes if node.is_reachable)]
+        addresses = [
+            self.seed,
+            *(node.nodes_line.address for node in self.nodes if node.is_reachable),
+        ]
         first_failure: UnreachableError | None = None
         for address in dict.fromkeys(addresses):
             try:
@@ -133,23 +136,23 @@ class Cluster(AbstractContextManager["Cluster"]):
             lines = read_cluster_nodes(connection)
             own = myself_line(lines)
         except (UnreachableError, ReplyError) as failure:
-            return Member(connection, line, failure=failure)
+            return Member(connection, line, query_error=failure)
         if own.node_id != line.node_id:
             id_mismatch = AdminError(
                 f"the node at {line.address} has ID {own.node_id}, not {line.node_id}",
-                f"remove the lost member: {self.command('forget', line.node_id)}",
+                f"remove the lost member: {self.hint_command_line('forget', line.node_id)}",
             )
-            return Member(connection, line, failure=id_mismatch)
+            return Member(connection, line, query_error=id_mismatch)
         return Member(connection, evolve(own, address=line.address), lines)
 
     def connection(self, address: Address, *, use_short_timeout: bool = False) -> Connection:
         """Return the cached connection to a node, creating it if necessary."""
-        timeout_s = self.access.timeout_s
-        access = self.access.with_timeout(
+        timeout_s = self.connection_options.timeout_s
+        access = self.connection_options.with_timeout(
             min(timeout_s, _FAILED_NODE_TIMEOUT_S if use_short_timeout else timeout_s)
         )
         found = self._connections.setdefault(address, Connection(address, access))
-        found.access = access
+        found.connection_options = access
         return found
 
     def __exit__(self, *failure: object) -> None:
@@ -157,38 +160,40 @@ class Cluster(AbstractContextManager["Cluster"]):
 
     # --- hints ------------------------------------------------------------------------------------
 
-    def command(self, subcommand: str, *args: str | int) -> str:
+    def hint_command_line(self, subcommand: str, *args: str | int) -> str:
         """Return the command line that runs a subcommand on this cluster."""
-        return self.access.command(subcommand, self._reachable_seed(), *args)
+        return self.connection_options.hint_command_line(subcommand, self._reachable_seed(), *args)
 
-    def add_node_command(self, primary: Member | None = None) -> str:
+    def add_node_command_line(self, primary: Member | None = None) -> str:
         """Return the command line that adds a replica of `primary`, or else a new primary."""
         role = ["--replica", "--primary-id", primary.name] if primary else []
-        return self.access.command("add-node", "NEW_HOST:PORT", self._reachable_seed(), *role)
+        return self.connection_options.hint_command_line(
+            "add-node", "NEW_HOST:PORT", self._reachable_seed(), *role
+        )
 
-    def takeover_command(self, lost: Member) -> str:
+    def takeover_command_line(self, lost: Member) -> str:
         """Return the command line that promotes the best replica of an unreachable primary."""
         # Name the primary. If the command named the replica, and that had been promoted in the
         # meantime, it would fail over a second time.
-        return self.command("failover", "--node", lost.node_id[:8], "--takeover")
+        return self.hint_command_line("failover", "--node", lost.node_id[:8], "--takeover")
 
     def lost_primary_hint(self, lost: Member) -> str:
         """Suggest what to do about an unreachable primary that owns slots."""
         start = f"start {lost.name} again; if it is permanently lost, "
         if any(replica.is_reachable for replica in self.replicas_of(lost)):
-            takeover = self.takeover_command(lost)
+            takeover = self.takeover_command_line(lost)
             return f"{start}promote its replica, which may be missing the last writes: {takeover}"
-        fix = self.command("fix", "--fix-with-unreachable-primaries")
+        fix = self.hint_command_line("fix", "--fix-with-unreachable-primaries")
         return f"{start}reassign its slots without their keys: {fix}"
 
     def _reachable_seed(self) -> Address:
-        live = [node.line.address for node in self.reachable]
+        live = [node.nodes_line.address for node in self.reachable_nodes]
         return live[0] if live and self.seed not in live else self.seed
 
     # --- members ------------------------------------------------------------------------------
 
     @property
-    def reachable(self) -> list[Member]:
+    def reachable_nodes(self) -> list[Member]:
         return [node for node in self.nodes if node.is_reachable]
 
     @property
@@ -200,10 +205,10 @@ class Cluster(AbstractContextManager["Cluster"]):
         return [node for node in self.nodes if not node.is_primary]
 
     def replicas_of(self, node: Member) -> list[Member]:
-        return [each for each in self.replicas if each.line.primary_id == node.node_id]
+        return [each for each in self.replicas if each.nodes_line.primary_id == node.node_id]
 
     @property
-    def in_order(self) -> list[Member]:
+    def nodes_grouped_by_shard(self) -> list[Member]:
         """All members, each primary followed by its replicas."""
         found = [each for node in self.primaries for each in (node, *self.replicas_of(node))]
         return found + [node for node in self.nodes if node not in found]
@@ -213,9 +218,9 @@ class Cluster(AbstractContextManager["Cluster"]):
         if not node.is_reachable:
             return "down"
         states = {
-            other.lines[node.node_id].failure_flag
-            for other in self.reachable
-            if node.node_id in other.lines
+            other.lines_by_node_id[node.node_id].failure_flag
+            for other in self.reachable_nodes
+            if node.node_id in other.lines_by_node_id
         }
         return next((state for state in (FAIL, PFAIL) if state in states), "ok")
 
@@ -231,8 +236,8 @@ class Cluster(AbstractContextManager["Cluster"]):
             exact = [
                 node
                 for node in self.nodes
-                if is_same_address(address, node.line.address)
-                or address == (node.line.hostname, node.line.address.port)
+                if is_same_address(address, node.nodes_line.address)
+                or address == (node.nodes_line.hostname, node.nodes_line.address.port)
             ]
         found = exact or [
             node for node in self.nodes if node.node_id.startswith(id_or_address.lower())
@@ -252,20 +257,20 @@ class Cluster(AbstractContextManager["Cluster"]):
 
     def primaries_for_planning(self) -> list[Primary]:
         """Return the primaries in the format that the planners expect."""
-        return [Primary(node.node_id, node.line.slots) for node in self.primaries]
+        return [Primary(node.node_id, node.nodes_line.slots) for node in self.primaries]
 
     def uncovered_slots(self) -> SlotSet:
         """Return the slots that have no owner."""
         covered = SlotSet()
         for node in self.primaries:
-            covered |= node.line.slots
+            covered |= node.nodes_line.slots
         return covered.complement()
 
     def describe_disagreement(self) -> str:
         """Describe how the reachable members disagree, or return "" if they agree."""
         shapes: dict[TopologySignature, list[str]] = {}
-        for node in self.reachable:
-            shapes.setdefault(node.shape(), []).append(node.name)
+        for node in self.reachable_nodes:
+            shapes.setdefault(node.topology_signature(), []).append(node.name)
         if len(shapes) < 2:
             return ""
         (odd, few), *_, (usual, many) = sorted(shapes.items(), key=lambda pair: len(pair[1]))
@@ -297,9 +302,9 @@ def _describe_node_view(
 def require_reachable(nodes: Iterable[Member], purpose: str) -> None:
     """Raise AdminError if any node is unreachable."""
     for node in nodes:
-        if node.failure is not None:
+        if node.query_error is not None:
             raise AdminError(
-                f"{node.name} is needed {purpose}, but {node.failure.text}",
+                f"{node.name} is needed {purpose}, but {node.query_error.text}",
                 "restart it, or wait for its replica to take over, then try again",
             )
 

@@ -20,11 +20,11 @@ from ...node.config import Config, ConfigError
 from ...node.config.syntax import quote_arg
 from ...node.runtime.extensions.files import load_extensions
 from ...node.runtime.extensions.source_worker import ResultAwaiter, make_result_awaiter
-from ...node.sources.declaring import DECLARED_SOURCES, SourceFunction, find
+from ...node.sources.declaring import DECLARED_SOURCES, SourceFunction, find_source_for_key
 from .connection import Connection
 from .failures import UsageError
 from .options import add_address_argument, non_negative_int, parse_connection_options, seed_address
-from .screen import CommandResult, Screen, format_count
+from .screen import CommandOutput, CommandResult, format_count
 from .topology import Cluster, require_reachable
 
 _DEFAULT_SAMPLE_SIZE: Final = 10_000
@@ -41,16 +41,16 @@ class ComparedKey:
 
     node: Connection
     key: bytes
-    cached: bytes | None
-    row: bytes | None
+    cached_value: bytes | None
+    database_value: bytes | None
 
     @property
     def is_mismatch(self) -> bool:
         """Whether the cached value differs from the database. A cache miss is never wrong."""
-        return self.cached is not None and self.cached != self.row
+        return self.cached_value is not None and self.cached_value != self.database_value
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("file", help="the Python file that declares the sources")
     add_address_argument(parser)
     parser.add_argument(
@@ -65,24 +65,24 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     sources = _load_sources(options.file)
     with ExitStack() as stack:
         finish = make_result_awaiter(stack, sources)
         nodes = _connect_to_primaries(options, stack)
-        total, keys = _sample_source_keys(nodes, sources, options.sample, screen)
+        total, keys = _sample_read_through_keys(nodes, sources, options.sample, screen)
         comparison = _Comparison(sources, finish)
         with screen.progress_bar("comparing", len(keys)) as advance:
             suspects: list[ComparedKey] = []
             for start in range(0, len(keys), _BATCH_SIZE):
                 part = keys[start : start + _BATCH_SIZE]
-                suspects += [each for each in comparison.look(part) if each.is_mismatch]
+                suspects += [each for each in comparison.compare_keys(part) if each.is_mismatch]
                 advance(len(part), f"{len(suspects)} differ")
         wrong = comparison.recheck(suspects)
         for each in wrong:
             screen.print_result(
-                f"{_format_value(each.key)}: {_format_value(each.cached)}, but the database has "
-                f"{_format_value(each.row)}"
+                f"{_format_value(each.key)}: {_format_value(each.cached_value)}, but the database "
+                f"has {_format_value(each.database_value)}"
             )
             if options.repair:
                 each.node.call("SOURCE", "FORGET", each.key)
@@ -91,10 +91,10 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
         f"{format_count(total, 'key')} from sources, {len(keys):,} compared, {len(wrong):,} "
         f"{outcome}"
     )
-    for reason, number in comparison.failures.items():
+    for reason, number in comparison.load_error_counts.items():
         screen.print_result(f"{format_count(number, 'row')} could not be loaded: {reason}", "red")
     return CommandResult(
-        not comparison.failures and (options.repair or not wrong),
+        not comparison.load_error_counts and (options.repair or not wrong),
         {
             "keys": total,
             "compared": len(keys),
@@ -103,12 +103,12 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
                 {
                     "key": _decode(each.key),
                     "node": str(each.node.address),
-                    "cached": _decode(each.cached),
-                    "row": _decode(each.row),
+                    "cached": _decode(each.cached_value),
+                    "row": _decode(each.database_value),
                 }
                 for each in wrong
             ],
-            "failures": dict(comparison.failures),
+            "failures": dict(comparison.load_error_counts),
         },
     )
 
@@ -132,25 +132,27 @@ def _connect_to_primaries(options: argparse.Namespace, stack: ExitStack) -> Sequ
     if server.info("cluster").get("cluster_enabled") != "1":
         return [server]
     primaries = stack.enter_context(Cluster(address, access)).primaries
-    owners = [node for node in primaries if node.line.slots]
+    owners = [node for node in primaries if node.nodes_line.slots]
     require_reachable(owners, "to scan all keys")
     return [node.connection for node in owners]
 
 
-def _sample_source_keys(
+def _sample_read_through_keys(
     nodes: Sequence[Connection],
     sources: Sequence[SourceFunction[..., Any]],
     limit: int,
-    screen: Screen,
+    screen: CommandOutput,
 ) -> tuple[int, Sequence[tuple[Connection, bytes]]]:
     """Return the number of keys that belong to a source, and a uniform random sample of them."""
     total, chosen = 0, list[tuple[Connection, bytes]]()
-    with screen.progress_bar("looking", sum(node.number("DBSIZE") for node in nodes)) as advance:
+    with screen.progress_bar(
+        "looking", sum(node.call_for_int("DBSIZE") for node in nodes)
+    ) as advance:
         for node in nodes:
             for keys in _scan_keys(node):
                 advance(len(keys), str(node.address))
                 for key in keys:
-                    if find(sources, key) is None:
+                    if find_source_for_key(sources, key) is None:
                         continue
                     total += 1
                     if not limit or total <= limit:
@@ -177,16 +179,16 @@ class _Comparison:
 
     def __init__(self, sources: Sequence[SourceFunction[..., Any]], finish: ResultAwaiter) -> None:
         self._sources = sources
-        self._finish = finish
+        self._await_result = finish
         #: The number of rows that failed to load, by error message.
-        self.failures: dict[str, int] = {}
+        self.load_error_counts: dict[str, int] = {}
 
-    def look(self, keys: Sequence[tuple[Connection, bytes]]) -> Sequence[ComparedKey]:
+    def compare_keys(self, keys: Sequence[tuple[Connection, bytes]]) -> Sequence[ComparedKey]:
         """Read the cached values, then load the corresponding rows."""
         cached: dict[bytes, bytes | None] = {}
         for node in {node for node, _ in keys}:
             own = [key for each, key in keys if each is node]
-            replies = node.replies([("GET", key) for key in own])
+            replies = node.call_pipeline([("GET", key) for key in own])
             for key, reply in zip(own, replies, strict=True):
                 # GET fails for other data types, which can't have been loaded from the database.
                 cached[key] = reply if isinstance(reply, bytes) else None
@@ -203,15 +205,15 @@ class _Comparison:
         """Load a key's database value and return it in a tuple, or return None if
         loading failed.
         """
-        source = find(self._sources, key)
+        source = find_source_for_key(self._sources, key)
         assert source is not None
         try:
             arguments = source.arguments_of(key)
-            result = None if arguments is None else self._finish(source(**arguments))
-            return (None if result is None else source.stored(result)[0],)
+            result = None if arguments is None else self._await_result(source(**arguments))
+            return (None if result is None else source.encode_with_ttl(result)[0],)
         except Exception as failure:
             reason = f"{type(failure).__name__} in {source.__name__}: {failure}".strip()
-            self.failures[reason] = self.failures.get(reason, 0) + 1
+            self.load_error_counts[reason] = self.load_error_counts.get(reason, 0) + 1
             return None
 
     def recheck(self, suspects: Sequence[ComparedKey]) -> Sequence[ComparedKey]:
@@ -219,11 +221,13 @@ class _Comparison:
         if not suspects:
             return ()
         time.sleep(
-            max(_RECHECK_DELAY_MIN_S, *(2 * each.behind_ms / 1000 for each in self._sources))
+            max(_RECHECK_DELAY_MIN_S, *(2 * each.write_delay_ms / 1000 for each in self._sources))
         )
-        before = {each.key: each.cached for each in suspects}
-        again = self.look([(each.node, each.key) for each in suspects])
-        return [each for each in again if each.is_mismatch and each.cached == before[each.key]]
+        before = {each.key: each.cached_value for each in suspects}
+        again = self.compare_keys([(each.node, each.key) for each in suspects])
+        return [
+            each for each in again if each.is_mismatch and each.cached_value == before[each.key]
+        ]
 
 
 def _decode(value: bytes | None) -> str | None:

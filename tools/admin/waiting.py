@@ -8,7 +8,7 @@ from typing import Final
 
 from ..common.polling import poll_until
 from .failures import AdminError, ReplyError, UnreachableError
-from .screen import Screen
+from .screen import CommandOutput
 from .topology import Cluster
 
 _POLL_INTERVAL_S: Final = 0.05
@@ -18,7 +18,11 @@ _SHOW_STATUS_AFTER_S: Final = 1.0
 
 
 def wait_until(
-    not_ready_reason: Callable[[], str], condition: str, timeout_s: float, screen: Screen, hint: str
+    not_ready_reason: Callable[[], str],
+    condition: str,
+    timeout_s: float,
+    screen: CommandOutput,
+    hint: str,
 ) -> float:
     """Poll until `complaint` returns an empty string, and return the elapsed seconds."""
     shown = ""
@@ -29,7 +33,7 @@ def wait_until(
         except UnreachableError as failure:
             return failure.text
         except ReplyError as failure:
-            if failure.kind not in _TRANSIENT_ERRORS:
+            if failure.error_code not in _TRANSIENT_ERRORS:
                 raise
             return failure.text
 
@@ -52,7 +56,7 @@ def wait_until(
 def wait_for_agreement(
     cluster: Cluster,
     timeout_s: float,
-    screen: Screen,
+    screen: CommandOutput,
     on_disagreement: Callable[[], None] = lambda: None,
 ) -> float:
     """Wait until all reachable members agree on members, roles and slots.
@@ -72,5 +76,6 @@ def wait_for_agreement(
         "all nodes agree",
         timeout_s,
         screen,
-        f"with many or distant nodes, raise --timeout; otherwise run: {cluster.command('check')}",
+        "with many or distant nodes, raise --timeout; otherwise run: "
+        f"{cluster.hint_command_line('check')}",
     )

@@ -15,9 +15,9 @@ from attrs import frozen
 
 from ...node.client.nodes import parse_info_fields
 from ..admin.commands.hotkeys import parse_hotkeys_info
-from ..admin.diagnosis import maybe_plan
+from ..admin.diagnosis import maybe_read_cluster_plan
 from ..admin.failures import AdminError
-from ..admin.load_samples import Sample
+from ..admin.load_samples import NodeInfoSample
 from ..admin.scanning import TopKeys
 from ..admin.screen import Json
 from ..common.wire import Reply
@@ -32,9 +32,10 @@ _SLOWLOG_ENTRY_COUNT: Final = 128
 _SLOWLOG_POLL_INTERVAL_S: Final = 5.0
 _SLOWLOG_WINDOW_S: Final = 15 * 60
 #: Minimum and maximum interval between the two samples used to compute a rate.
-_RATE_INTERVAL_RANGE_S: Final = (0.5, 30.0)
-_SHARE_SCALE: Final = 10_000
-#: Housekeeping commands from nodes and monitoring tools, in addition to those `Sample` excludes.
+_RATE_SAMPLE_GAP_RANGE_S: Final = (0.5, 30.0)
+_SHARE_TO_BASIS_POINTS: Final = 10_000
+#: Housekeeping commands from nodes and monitoring tools, in addition to those `NodeInfoSample`
+#: excludes.
 _HOUSEKEEPING_COMMANDS: Final = frozenset(
     {"ping", "client", "readwrite", "auth", "select", "hello"}
 )
@@ -49,10 +50,10 @@ _INTERNAL_COMMANDS: Final = frozenset(
 class _NodeStats:
     """The statistics of a primary at one point in time."""
 
-    sample: Sample
-    text: str
+    sample: NodeInfoSample
+    info_text: str
     #: The number of calls per command, excluding our own.
-    calls: Counter[str]
+    calls_by_command: Counter[str]
 
 
 @frozen
@@ -78,9 +79,9 @@ class ActivityMonitor:
         self._first_key_positions: dict[bytes, int] = {}
         #: Keys that were hot or slow. These are often large, but too rare to show up in a random
         #: sample.
-        self.notable_keys: list[bytes] = []
+        self.hot_or_slow_keys: list[bytes] = []
 
-    def now(self) -> dict[str, Json]:
+    def current_activity(self) -> dict[str, Json]:
         nodes = self._nodes
         nodes.refresh()
         notes: list[str] = []
@@ -90,8 +91,8 @@ class ActivityMonitor:
             rates = self._command_rates(stats_by_node)
             hot, hot_keys = _hot_keys_summary(stats_by_node, rates)
             slow, slow_keys = self._slowest_commands(list(answered))
-            self.notable_keys = hot_keys + slow_keys
-            plan = self._maybe_plan(list(answered)) if nodes.is_cluster else None
+            self.hot_or_slow_keys = hot_keys + slow_keys
+            plan = self._maybe_cluster_plan(list(answered)) if nodes.is_cluster else None
         samples = [stats.sample for stats in stats_by_node.values()]
         if answered and not stats_by_node:
             notes.append("The server refuses INFO, so load statistics are unavailable.")
@@ -102,10 +103,10 @@ class ActivityMonitor:
             "is_cluster": nodes.is_cluster,
             "nodes": [
                 {
-                    "number": node.ordinal,
+                    "number": node.display_number,
                     "address": str(node.address),
                     "role": "primary" if node in nodes.primaries else "replica",
-                    "shard": node.shard,
+                    "shard": node.shard_index,
                     "slots": node.slots.text(),
                     "answers": node in answered,
                 }
@@ -124,14 +125,14 @@ class ActivityMonitor:
             "notes": notes,
         }
 
-    def _maybe_plan(self, nodes: Sequence[Node]) -> Json:
+    def _maybe_cluster_plan(self, nodes: Sequence[Node]) -> Json:
         """Return a self-managing cluster's plan and the node numbers in each zone, or None."""
         # Prefer a node with slots, since a node that has just lost its disk may have no plan yet.
         for asked in sorted(nodes, key=lambda node: not node.slots)[:1]:
             # Ignore errors. The user may not have permission, and if the node has just failed, the
             # next poll reports that.
             with suppress(AdminError):
-                if (plan := maybe_plan(asked)) is not None:
+                if (plan := maybe_read_cluster_plan(asked)) is not None:
                     return {**plan.as_json(), "zones": self._nodes_by_zone(nodes)}
         return None
 
@@ -140,41 +141,44 @@ class ActivityMonitor:
             if node not in self._zones:
                 self._zones[node] = node.info("server").get("availability_zone", "")
         # Unreachable nodes keep their last known zone.
-        zones = [(self._zones.get(node, ""), node.ordinal) for node in self._nodes.members]
+        zones = [(self._zones.get(node, ""), node.display_number) for node in self._nodes.members]
         names = sorted({name for name, _ in zones if name})
         return {name: [number for zone, number in zones if zone == name] for name in names}
 
     def _poll_node(self, node: Node) -> _NodeStats | None:
         if time.monotonic() > self._slow_logs.get(node, (0, None))[0] + _SLOWLOG_POLL_INTERVAL_S:
-            (entries,) = node.replies([("SLOWLOG", "GET", _SLOWLOG_ENTRY_COUNT)])
+            (entries,) = node.call_pipeline([("SLOWLOG", "GET", _SLOWLOG_ENTRY_COUNT)])
             found = self._parse_slow_log(node, entries) if isinstance(entries, list) else None
             self._slow_logs[node] = time.monotonic(), found
-        elif node.failure is not None:
-            node.replies([("PING",)])
+        elif node.last_error is not None:
+            node.call_pipeline([("PING",)])
         if node not in self._nodes.primaries:
             return None
         with node.lock:
             # Request one section at a time, so that the node can serve other clients in between.
-            replies = [node.replies([("INFO", section)])[0] for section in _INFO_SECTIONS]
-            own = node.sent_commands.copy()
+            replies = [node.call_pipeline([("INFO", section)])[0] for section in _INFO_SECTIONS]
+            own = node.sent_command_counts.copy()
         text = "\n".join(as_text(each) for each in replies if isinstance(each, bytes))
-        sample = Sample(time.monotonic(), parse_info_fields(text))
-        calls = sample.calls
+        sample = NodeInfoSample(time.monotonic(), parse_info_fields(text))
+        calls = sample.calls_by_command
         calls.subtract({name: count for name, count in own.items() if name in calls})
         return _NodeStats(sample, text, calls) if text else None
 
     def _command_rates(self, stats_by_node: Mapping[Node, _NodeStats]) -> dict[Node, Counter[str]]:
         """Return each node's calls per second by command, with evictions under `#evicted`."""
         rates = {}
-        shortest_s, longest_s = _RATE_INTERVAL_RANGE_S
+        shortest_s, longest_s = _RATE_SAMPLE_GAP_RANGE_S
         for node, stats in stats_by_node.items():
             before = self._previous_stats.setdefault(node, stats)
             seconds = stats.sample.taken_at_s - before.sample.taken_at_s
             if seconds >= shortest_s:
                 self._previous_stats[node] = stats
             if shortest_s <= seconds <= longest_s:
-                counts = {name: count - before.calls[name] for name, count in stats.calls.items()}
-                evicted = [each.sample.number("evicted_keys") for each in (stats, before)]
+                counts = {
+                    name: count - before.calls_by_command[name]
+                    for name, count in stats.calls_by_command.items()
+                }
+                evicted = [each.sample.info_int("evicted_keys") for each in (stats, before)]
                 counts["#evicted"] = evicted[0] - evicted[1]
                 rates[node] = +Counter(
                     {
@@ -203,7 +207,7 @@ class ActivityMonitor:
     def _first_key_position(self, node: Node, name: bytes) -> int:
         """Return the position of a command's first key, or 0 if it has none or is unknown."""
         if name not in self._first_key_positions:
-            match node.replies([("COMMAND", "INFO", name)]):
+            match node.call_pipeline([("COMMAND", "INFO", name)]):
                 case [[[_, _, _, int(position), *_]]]:
                     self._first_key_positions[name] = position
         return self._first_key_positions.setdefault(name, 0)
@@ -231,7 +235,7 @@ class ActivityMonitor:
             {
                 "command": entry.command,
                 "key": None if entry.key is None else escape_bytes(entry.key),
-                "node": node.ordinal,
+                "node": node.display_number,
                 "count": count,
                 "ms": entry.duration_us / 1000,
             }
@@ -255,17 +259,17 @@ def _hot_keys_summary(
     for node, stats in stats_by_node.items():
         # Skip idle nodes, which keep reporting the hot keys of their last requests indefinitely.
         if node not in rates or _request_rate(rates[node]):
-            for share, key in parse_hotkeys_info(stats.text):
-                hottest.add(round(share * _SHARE_SCALE), key, str(node.ordinal))
+            for share, key in parse_hotkeys_info(stats.info_text):
+                hottest.add(round(share * _SHARE_TO_BASIS_POINTS), key, str(node.display_number))
     found = hottest.highest_first()
     commands = sum(rates.values(), Counter[str]())
     del commands["#evicted"]
-    is_known = all("# Hotkeys" in stats.text for stats in stats_by_node.values()) and bool(
+    is_known = all("# Hotkeys" in stats.info_text for stats in stats_by_node.values()) and bool(
         stats_by_node
     )
     return {
         "keys": [
-            {"key": escape_bytes(key), "share": units / _SHARE_SCALE, "node": int(number)}
+            {"key": escape_bytes(key), "share": units / _SHARE_TO_BASIS_POINTS, "node": int(number)}
             for units, key, number in found
         ],
         "commands": [
@@ -276,15 +280,19 @@ def _hot_keys_summary(
     }, [key for _, key, _ in found]
 
 
-def _miss_ratio_summary(samples: Sequence[Sample], evicted_per_second: int | None) -> Json:
+def _miss_ratio_summary(samples: Sequence[NodeInfoSample], evicted_per_second: int | None) -> Json:
     def total(name: str) -> int:
-        return sum(each.number(name) for each in samples)
+        return sum(each.info_int(name) for each in samples)
 
     curve = combine_curves(filter(None, (parse_curve(each.info) for each in samples)))
     reads = total("keyspace_hits") + total("keyspace_misses")
     note = "The miss ratio curve requires a Clustrio server with maxmemory set and enough reads."
     return {
-        "ratio": curve.now if curve else total("keyspace_misses") / reads if reads else None,
+        "ratio": curve.current_miss_ratio
+        if curve
+        else total("keyspace_misses") / reads
+        if reads
+        else None,
         "curve": curve.points if curve else None,
         "curve_bytes": curve.memory_bytes if curve else None,
         "used_bytes": total("used_memory"),

@@ -28,10 +28,10 @@ from ..admin.options import (
     positive_int,
     seed_address,
 )
-from ..admin.screen import CommandResult, Json, Screen, format_count, format_size
+from ..admin.screen import CommandOutput, CommandResult, Json, format_count, format_size
 from ..common.parsing import Parser
 from ..common.web import (
-    DATA_PATH,
+    DATA_VIEW_URL_PREFIX,
     WebServer,
     json_body,
     open_browser_if_possible,
@@ -48,8 +48,8 @@ _REDIS_PORT: Final = 6379
 #: Delay between the two samples needed to compute rates.
 _RATE_SAMPLE_INTERVAL_S: Final = 0.6
 #: Key names are truncated to this length in the overview, but not with --find or --json.
-_NAME_CHARS_MAX: Final = 100
-_COMPRESSION_PART_LABELS: Final = {
+_KEY_NAME_CHARS_MAX: Final = 100
+_MEMORY_CATEGORY_LABELS: Final = {
     "saved": "saved",
     "compressed": "compressed values",
     "keys": "key names and overhead",
@@ -65,18 +65,18 @@ class BrowseServer(WebServer):
     def __init__(self, view: DataView, port: int | None = None) -> None:
         super().__init__(port)
         self._view = view
-        self.page = f"{self.url}{DATA_PATH[1:]}#{self.guard.token}"
+        self.page_url = f"{self.url}{DATA_VIEW_URL_PREFIX[1:]}#{self.access_guard.token}"
 
     async def handle_request(self, request: Request) -> Response:
-        self.guard.check_host_and_origin(request)
+        self.access_guard.check_host_and_origin(request)
         path = urlsplit(request.target).path
         if request.method == "GET":
             return static_file_response(path[1:])
-        self.guard.check_token(request)
-        if request.method != "POST" or not path.startswith(DATA_PATH):
-            raise HttpError(404, f"not found: {path[:100]}", f"start at {DATA_PATH}")
+        self.access_guard.check_token(request)
+        if request.method != "POST" or not path.startswith(DATA_VIEW_URL_PREFIX):
+            raise HttpError(404, f"not found: {path[:100]}", f"start at {DATA_VIEW_URL_PREFIX}")
         return await self.run_in_thread(
-            self._view.handle_request, path[len(DATA_PATH) :], json_body(request)
+            self._view.handle_request, path[len(DATA_VIEW_URL_PREFIX) :], json_body(request)
         )
 
 
@@ -122,7 +122,7 @@ def make_parser() -> argparse.ArgumentParser:
 
 def main(arguments: Sequence[str]) -> int:
     options = make_parser().parse_args(arguments)
-    screen = Screen("clustrio", is_json=options.json, is_quiet=options.quiet)
+    screen = CommandOutput("clustrio", is_json=options.json, is_quiet=options.quiet)
     return run_and_report_errors("browse", run, options, screen)
 
 
@@ -139,7 +139,7 @@ def create_data_view(options: argparse.Namespace) -> DataView:
         # Don't include the URL in the message, because it may contain a password.
         raise UsageError("invalid server URL: expected redis://HOST:PORT, or HOST:PORT")
     options.address = [text]
-    access = parse_connection_options(options).for_seed(address)
+    access = parse_connection_options(options).with_seed_tls_hostname(address)
     access = evolve(
         access,
         user=options.user or unquote(url.username or "") or access.user,
@@ -148,13 +148,13 @@ def create_data_view(options: argparse.Namespace) -> DataView:
     return DataView([address], access, database, may_unlock=not options.read_only)
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     with contextlib.closing(create_data_view(options)) as view:
         if not options.attached:
             view.nodes.refresh()
         found: Mapping[str, Json]
         if options.show is not None:
-            found = read_key(view.nodes, unescape_bytes(options.show), view.sample.usage)
+            found = read_key(view.nodes, unescape_bytes(options.show), view.sample.access_metric)
             screen.print_result(json.dumps(found, indent=2))
             return CommandResult(bool(found["exists"]), found)
         if options.find is not None:
@@ -183,34 +183,34 @@ def _serve(view: DataView, options: argparse.Namespace) -> None:
         if options.attached:
             # Ctrl-C in a terminal or notebook is intended for the parent process.
             signal.signal(signal.SIGINT, signal.SIG_IGN)
-            print(port.page, flush=True)
+            print(port.page_url, flush=True)
             sys.stdin.read()
             return
-        print(f"{port.page}\nBrowsing {view.nodes.seeds[0]}. Press Ctrl-C to stop.", flush=True)
-        open_browser_if_possible(port.page)
+        print(f"{port.page_url}\nBrowsing {view.nodes.seeds[0]}. Press Ctrl-C to stop.", flush=True)
+        open_browser_if_possible(port.page_url)
         detaching.wait_for_interrupt()
 
 
-def _collect_overview(view: DataView, screen: Screen) -> dict[str, Json]:
+def _collect_overview(view: DataView, screen: CommandOutput) -> dict[str, Json]:
     """Wait for sampling to finish, and return the data that the overview page would show."""
-    view.activity.now()
+    view.activity.current_activity()
     time.sleep(_RATE_SAMPLE_INTERVAL_S)
-    activity = view.activity.now()
-    while (memory := view.sample.overview(1, view.activity.notable_keys))["is_growing"]:
+    activity = view.activity.current_activity()
+    while (memory := view.sample.overview(1, view.activity.hot_or_slow_keys))["is_growing"]:
         screen.show_waiting(f"{memory['sampled_keys']} keys sampled")
     screen.show_waiting("")
     notes: Any = [memory["notes"], activity["notes"]]
     return {**activity, "memory": memory, "notes": list(dict.fromkeys(notes[0] + notes[1]))}
 
 
-def _collect_compression_report(view: DataView, screen: Screen) -> dict[str, Json]:
+def _collect_compression_report(view: DataView, screen: CommandOutput) -> dict[str, Json]:
     """Return the actual saving, and an estimate unless values are already compressed."""
-    activity: Any = view.activity.now()
+    activity: Any = view.activity.current_activity()
     actual = activity["compression"]
     if actual and actual["values"]:
         return {"actual": actual, "estimate": None, "notes": activity["notes"]}
     estimate = CompressionEstimate(view.sample)
-    while (found := estimate.step(1))["is_growing"]:
+    while (found := estimate.continue_estimate(1))["is_growing"]:
         screen.show_waiting(f"{found['read_keys']} values read")
     screen.show_waiting("")
     return {"actual": actual, "estimate": found, "notes": found["notes"]}
@@ -239,7 +239,7 @@ def _compression_lines(found: Mapping[str, Any]) -> Iterator[str]:
         yield f"{format_size(estimate['compressed_bytes']):>15}  in Clustrio with compression"
         for name, part_bytes in estimate["parts"].items():
             if part_bytes:
-                label = _COMPRESSION_PART_LABELS[name]
+                label = _MEMORY_CATEGORY_LABELS[name]
                 yield f"{part_bytes / plain_bytes:>6.0%} {format_size(part_bytes):>8}  {label}"
     yield from found["notes"]
 
@@ -253,7 +253,7 @@ def _search_lines(found: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _truncate_key_name(name: str) -> str:
-    return name[:_NAME_CHARS_MAX] + "…" * (len(name) > _NAME_CHARS_MAX) or "(empty)"
+    return name[:_KEY_NAME_CHARS_MAX] + "…" * (len(name) > _KEY_NAME_CHARS_MAX) or "(empty)"
 
 
 def _overview_lines(found: Mapping[str, Any]) -> Iterator[str]:

@@ -15,27 +15,27 @@ from typing import Final
 
 from attrs import frozen
 
-from ...node.core.state import KEY_BYTES, LIFETIME_BYTES
+from ...node.core.state import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from ...node.core.store.dictionaries import (
     HEADER_BYTES,
     VALUE_MIN_BYTES,
     Dictionary,
     MissingLibraryError,
-    is_worthwhile,
+    is_compression_worthwhile,
     load_zstd,
     train,
 )
 from ..admin.failures import AdminError
-from ..admin.load_samples import Sample
+from ..admin.load_samples import NodeInfoSample
 from ..admin.screen import Json
-from .keys import BATCH_KEYS, KEY_BUDGET, SKIP_HOT_KEY_SAMPLING, KeyMetadata
+from .keys import BATCH_KEYS, HOT_KEY_SAMPLING_DECOY_COMMAND, KEYS_EXAMINED_PER_REQUEST, KeyMetadata
 from .memory import MemorySample, WeightedKey
 from .nodes import Node, run_on_each_node
 from .packed_forms import encode_inline, may_be_inline, value_read_command
 
 #: Reading stops after this many bytes. Two thirds, as much as a node samples, are for training.
 READ_BUDGET_BYTES: Final = 3 << 20
-_TEST_SAMPLE_STRIDE: Final = 3
+_HOLDOUT_SAMPLE_STRIDE: Final = 3
 _BATCH_BYTES: Final = 256 * 1024
 #: The header of an entry, and the multiple to which the allocator rounds its size.
 _ENTRY_HEADER_BYTES: Final = 8
@@ -51,13 +51,13 @@ MEMORY_CATEGORIES: Final = (
 )
 
 
-def actual_compression_saving(samples: Sequence[Sample]) -> dict[str, Json] | None:
+def actual_compression_saving(samples: Sequence[NodeInfoSample]) -> dict[str, Json] | None:
     """Sum up the primaries' INFO. Return None if they don't support compression."""
     if not any("compression_enabled" in each.info for each in samples):
         return None
 
     def total(name: str) -> int:
-        return sum(each.number(name) for each in samples)
+        return sum(each.info_int(name) for each in samples)
 
     saved_bytes, data_bytes = total("compression_saved_bytes"), total("used_memory_dataset")
     return {
@@ -75,20 +75,20 @@ class _SampledValue:
 
     key: KeyMetadata
     weight: float
-    inline_encoding: bytes | None
+    inline_encoded_value: bytes | None
 
 
 class CompressionEstimate:
-    """One estimate, which only makes progress during calls to `step`."""
+    """One estimate, which only makes progress during calls to `continue_estimate`."""
 
     def __init__(self, sample: MemorySample) -> None:
         try:
             load_zstd()
         except MissingLibraryError as missing:
             raise AdminError("can't estimate the gain from compression", str(missing)) from None
-        self._sample = sample
+        self._memory_sample = sample
         self._lock = threading.Lock()
-        self._notes: list[str] = []
+        self._warnings: list[str] = []
         #: The keys to read, in random order. None until the memory sample is complete.
         self._pending_keys: deque[WeightedKey] | None = None
         #: The current memory of all keys, and of those that may be stored inline.
@@ -97,7 +97,7 @@ class CompressionEstimate:
         self._read_bytes = 0
         self._result: dict[str, Json] | None = None
 
-    def step(self, seconds: float) -> dict[str, Json]:
+    def continue_estimate(self, seconds: float) -> dict[str, Json]:
         """Work for about `seconds`. The result is complete once `is_growing` is false."""
         with self._lock:
             deadline_s = time.monotonic() + seconds
@@ -116,7 +116,7 @@ class CompressionEstimate:
             return self._result
 
     def _choose_keys_to_read(self, seconds: float) -> deque[WeightedKey] | None:
-        memory = self._sample.overview(seconds)
+        memory = self._memory_sample.overview(seconds)
         if memory["is_growing"]:
             return None
         assert isinstance(memory["bytes"], int)
@@ -126,11 +126,11 @@ class CompressionEstimate:
                 "there are no keys whose size is known",
                 "choose a database with data, and a user that may run MEMORY USAGE",
             )
-        keys = [pair for pair in self._sample.weighted_keys() if may_be_inline(pair[0])]
-        self._notes += map(str, memory["notes"])
+        keys = [pair for pair in self._memory_sample.weighted_keys() if may_be_inline(pair[0])]
+        self._warnings += map(str, memory["notes"])
         self._total_bytes = memory["bytes"]
         self._inline_bytes = sum((key.size or 0) * weight for key, weight in keys)
-        return deque(random.Random(0).sample(keys, min(len(keys), KEY_BUDGET)))
+        return deque(random.Random(0).sample(keys, min(len(keys), KEYS_EXAMINED_PER_REQUEST)))
 
     def _read_batch(self, waiting: deque[WeightedKey]) -> None:
         batches = defaultdict[Node, list[WeightedKey]](list)
@@ -143,7 +143,9 @@ class CompressionEstimate:
             size_bytes += key.size or 0
         self._read_bytes += size_bytes
         read = dict(
-            run_on_each_node(list(batches), lambda it: _read_values(it, batches[it]), self._notes)
+            run_on_each_node(
+                list(batches), lambda it: _read_values(it, batches[it]), self._warnings
+            )
         )
         for values in read.values():
             self._values += values
@@ -153,16 +155,16 @@ class CompressionEstimate:
             waiting += others
 
     def _estimate(self) -> dict[str, Json]:
-        values, notes = self._values, self._notes
+        values, notes = self._values, self._warnings
         if self._inline_bytes and not values:
             raise AdminError("no value could be read", "use a user with the permission +@read")
-        tests = values[::_TEST_SAMPLE_STRIDE]
+        tests = values[::_HOLDOUT_SAMPLE_STRIDE]
         samples = [
-            each.inline_encoding
+            each.inline_encoded_value
             for index, each in enumerate(values)
-            if index % _TEST_SAMPLE_STRIDE
-            and each.inline_encoding
-            and len(each.inline_encoding) >= VALUE_MIN_BYTES
+            if index % _HOLDOUT_SAMPLE_STRIDE
+            and each.inline_encoded_value
+            and len(each.inline_encoded_value) >= VALUE_MIN_BYTES
         ]
         content = train(samples) if samples else None
         if samples and content is None:
@@ -188,7 +190,7 @@ class CompressionEstimate:
 
 def _read_values(node: Node, keys: Sequence[WeightedKey]) -> list[_SampledValue]:
     _, *replies = node.rate_limited_pipeline(
-        [SKIP_HOT_KEY_SAMPLING, *(value_read_command(key) for key, _ in keys)]
+        [HOT_KEY_SAMPLING_DECOY_COMMAND, *(value_read_command(key) for key, _ in keys)]
     )
     values = []
     for (key, weight), reply in zip(keys, replies, strict=True):
@@ -202,14 +204,14 @@ def _memory_breakdown(value: _SampledValue, dictionary: Dictionary | None) -> di
     """Divide the memory that a key would need in Clustrio without compression into
     `MEMORY_CATEGORIES`.
     """
-    key, form = value.key, value.inline_encoding
+    key, form = value.key, value.inline_encoded_value
     if form is None:
         return {"not_inline": key.size or 0}
     size, plain_bytes = len(form), _entry_memory_bytes(key, len(form))
     if size < VALUE_MIN_BYTES:
         return {"too_short": size, "keys": plain_bytes - size}
     block = None if dictionary is None else dictionary.compress(form)
-    if block is None or not is_worthwhile(size, len(block)):
+    if block is None or not is_compression_worthwhile(size, len(block)):
         return {"incompressible": size, "keys": plain_bytes - size}
     size = HEADER_BYTES + len(block)
     new_bytes = _entry_memory_bytes(key, size)
@@ -218,6 +220,9 @@ def _memory_breakdown(value: _SampledValue, dictionary: Dictionary | None) -> di
 
 def _entry_memory_bytes(key: KeyMetadata, value_bytes: int) -> int:
     size = (
-        _ENTRY_HEADER_BYTES + LIFETIME_BYTES * (key.ttl_ms is not None) + len(key.key) + value_bytes
+        _ENTRY_HEADER_BYTES
+        + TTL_OVERHEAD_BYTES * (key.ttl_ms is not None)
+        + len(key.key)
+        + value_bytes
     )
-    return size + -size % _ALLOCATION_ALIGNMENT_BYTES + KEY_BYTES
+    return size + -size % _ALLOCATION_ALIGNMENT_BYTES + KEY_OVERHEAD_BYTES

@@ -17,7 +17,7 @@ from ..admin.failures import AdminError, UnreachableError
 from ..admin.screen import Json
 from ..cli.replies import escape_unprintable, format_pretty
 from ..common.wire import Reply
-from .keys import SKIP_HOT_KEY_SAMPLING
+from .keys import HOT_KEY_SAMPLING_DECOY_COMMAND
 from .names import escape_bytes
 from .nodes import NodePool, as_text, require_list
 from .values import DECODED_BYTES_MAX, PAGE_BYTES, content_hash
@@ -29,7 +29,7 @@ def _command_set(text: str) -> frozenset[str]:
 
 #: Commands that are always blocked, because they destroy data, stall a node, or change the state of
 #: the connection that all of the page's requests share.
-_BLOCKED_COMMANDS: Final = _command_set(
+_FORBIDDEN_COMMANDS: Final = _command_set(
     "keys flushall flushdb swapdb monitor debug shutdown wait waitaof migrate subscribe psubscribe "
     "ssubscribe unsubscribe punsubscribe sunsubscribe multi exec discard watch unwatch select auth "
     "hello reset quit readonly readwrite asking client lcs"
@@ -57,10 +57,10 @@ _BOUNDED_COST_COMMANDS: Final = _command_set(
 )
 _INDEX_RANGE_COMMANDS: Final = _command_set("lrange zrange zrevrange getrange")
 _ELEMENT_COUNT_MAX: Final = 1000
-_KEYS_MAX: Final = 100
+_KEYS_PER_COMMAND_MAX: Final = 100
 
 
-class ViewLockedError(AdminError):
+class ReadOnlyViewError(AdminError):
     """The command may write, but the view is locked."""
 
 
@@ -69,7 +69,7 @@ class Console:
 
     def __init__(self, nodes: NodePool, is_unlocked: Callable[[], bool]) -> None:
         self._nodes = nodes
-        self._is_unlocked = is_unlocked
+        self._are_writes_allowed = is_unlocked
 
     def run(self, line: str) -> dict[str, Json]:
         """Run a command line in `clustrio cli` syntax. Raise AdminError if it is rejected."""
@@ -78,19 +78,19 @@ class Console:
             raise AdminError("a quote is not closed" if line.strip() else "no command", "try again")
         key = self._validate_command(args)
         if args[0].lower() == b"dbsize" and not args[1:]:
-            total = sum(node.number("DBSIZE") for node in self._nodes.primaries)
+            total = sum(node.call_for_int("DBSIZE") for node in self._nodes.primaries)
             return {"reply": f"(integer) {total}", "node": None}
         try:
             node, (_, reply) = self._nodes.send_to_owner(
-                key, [SKIP_HOT_KEY_SAMPLING, args], may_retry=False
+                key, [HOT_KEY_SAMPLING_DECOY_COMMAND, args], may_retry=False
             )
         except UnreachableError as failure:
             raise AdminError(failure.text, "the command may or may not have run") from None
         text = "\n".join(map(escape_unprintable, _format_reply(reply).splitlines()))
         return {
             "reply": text[:PAGE_BYTES] + " (cut)" * (len(text) > PAGE_BYTES),
-            "node": node.ordinal if self._nodes.is_cluster else None,
-            "may_have_written": self._is_unlocked(),
+            "node": node.display_number if self._nodes.is_cluster else None,
+            "may_have_written": self._are_writes_allowed(),
         }
 
     def apply_edit(
@@ -117,12 +117,12 @@ class Console:
                     # HSET clears a field's TTL, so restore it afterwards. Servers without field
                     # expiration return an error here, which is ignored.
                     field = ("FIELDS", 1, args[2])
-                    match node.replies([("HPEXPIRETIME", key, *field)]):
+                    match node.call_pipeline([("HPEXPIRETIME", key, *field)]):
                         case [[int(at_ms)]] if at_ms > 0:
                             commands.append(("HPEXPIREAT", key, at_ms, *field))
                 node.call("MULTI")
-                queued = node.replies(commands)
-                (results,) = node.replies([("EXEC",)])
+                queued = node.call_pipeline(commands)
+                (results,) = node.call_pipeline([("EXEC",)])
             except AdminError:
                 # Closing the connection also discards the WATCH and MULTI state.
                 node.close()
@@ -136,7 +136,7 @@ class Console:
     def _validate_command(self, args: Sequence[bytes]) -> bytes | None:
         """Raise AdminError if a command isn't allowed. Otherwise, return its first key, if any."""
         first = as_text(args[0]).lower()
-        if first in _BLOCKED_COMMANDS:
+        if first in _FORBIDDEN_COMMANDS:
             hint = "search for a pattern instead" if first == "keys" else "use 'clustrio cli'"
             raise AdminError(f"this page never sends {first.upper()}", hint)
         name, flags = self._lookup_command_info(args)
@@ -151,12 +151,14 @@ class Console:
             )
             if name.startswith("ft."):
                 is_reading = name in _READONLY_SEARCH_COMMANDS
-            if not is_reading and not self._is_unlocked():
-                raise ViewLockedError(f"{title} may write, and the page is read-only", "unlock it")
+            if not is_reading and not self._are_writes_allowed():
+                raise ReadOnlyViewError(
+                    f"{title} may write, and the page is read-only", "unlock it"
+                )
         _, (found,) = self._nodes.send_to_owner(None, [("COMMAND", "GETKEYS", *args)])
         keys = [key for key in found if isinstance(key, bytes)] if isinstance(found, list) else []
         count = _requested_element_count(name, args)
-        if len(keys) > _KEYS_MAX or (count or 0) > _ELEMENT_COUNT_MAX:
+        if len(keys) > _KEYS_PER_COMMAND_MAX or (count or 0) > _ELEMENT_COUNT_MAX:
             raise AdminError(f"{title} requests too much data", "request a smaller range")
         if count is None and not _has_bounded_cost(name, flags, args):
             for key in keys:
@@ -255,6 +257,6 @@ def autocomplete_commands() -> list[Json]:
     return [
         {"name": command_title(each), "usage": usage_line(each), "summary": each.summary}
         for name, spec in sorted(command_specs().items())
-        if name.lower() not in _BLOCKED_COMMANDS
+        if name.lower() not in _FORBIDDEN_COMMANDS
         for each in spec.subcommands.values() or [spec]
     ]

@@ -15,15 +15,15 @@ from typing import Final
 
 from ..admin.failures import AdminError
 from ..admin.screen import Json
-from .console import ViewLockedError
-from .keys import OVERLONG_KEY, OVERLONG_KEYS_NOTE, SCAN_COUNT, scan_step
+from .console import ReadOnlyViewError
+from .keys import OVERLONG_KEY_PLACEHOLDER, OVERLONG_KEYS_NOTE, SCAN_COUNT, scan_step
 from .names import detect_patterns, escape_bytes, pattern_to_glob, split_key_segments
 from .nodes import Node, NodePool
 
 #: A preview stops once it holds this many keys, or names of this total size.
-_KEYS_MAX: Final = 100_000
-_BYTES_MAX: Final = 20_000_000
-_GROUPS_MAX: Final = 8
+_PREVIEW_KEYS_MAX: Final = 100_000
+_PREVIEW_NAME_BYTES_MAX: Final = 20_000_000
+_PREVIEW_PATTERNS_MAX: Final = 8
 
 
 class PatternDeletion:
@@ -37,7 +37,7 @@ class PatternDeletion:
         self.preview_id = secrets.token_hex(8)
         self._nodes = nodes
         self._glob = pattern_to_glob(pattern)
-        self._is_unlocked = is_unlocked
+        self._are_writes_allowed = is_unlocked
         self._lock = threading.Lock()
         #: The primaries that haven't been scanned completely.
         self._cursors = dict.fromkeys(nodes.primaries, "0")
@@ -51,7 +51,10 @@ class PatternDeletion:
             deadline_s = time.monotonic() + seconds
             while not self._is_preview_done:
                 self._scan(next(iter(self._cursors)))
-                is_full = len(self._keys) >= _KEYS_MAX or self._key_name_bytes >= _BYTES_MAX
+                is_full = (
+                    len(self._keys) >= _PREVIEW_KEYS_MAX
+                    or self._key_name_bytes >= _PREVIEW_NAME_BYTES_MAX
+                )
                 self._is_preview_done = is_full or not self._cursors
                 if time.monotonic() > deadline_s:
                     break
@@ -72,8 +75,8 @@ class PatternDeletion:
         if cursor != "0":
             self._cursors[node] = cursor
         self._scanned += SCAN_COUNT
-        self._has_overlong_keys |= OVERLONG_KEY in keys
-        new = set(keys) - self._keys - {OVERLONG_KEY}
+        self._has_overlong_keys |= OVERLONG_KEY_PLACEHOLDER in keys
+        new = set(keys) - self._keys - {OVERLONG_KEY_PLACEHOLDER}
         self._keys |= new
         self._key_name_bytes += sum(map(len, new))
 
@@ -82,7 +85,7 @@ class PatternDeletion:
         keys = list(self._keys)
         patterns = detect_patterns([split_key_segments(key) for key in keys])
         examples = dict(zip(patterns, keys, strict=True))
-        largest = Counter(patterns).most_common(_GROUPS_MAX)
+        largest = Counter(patterns).most_common(_PREVIEW_PATTERNS_MAX)
         return {
             "groups": [
                 {"pattern": pattern, "keys": count, "example": escape_bytes(examples[pattern])}
@@ -98,8 +101,8 @@ class PatternDeletion:
             if not self._is_preview_done:
                 raise AdminError("the preview is not finished", "wait for it")
             while self._keys:
-                if not self._is_unlocked():
-                    raise ViewLockedError("the page is read-only", "unlock it")
+                if not self._are_writes_allowed():
+                    raise ReadOnlyViewError("the page is read-only", "unlock it")
                 self._delete_batch()
                 if time.monotonic() > deadline_s:
                     break

@@ -17,18 +17,18 @@ from .nodes import Node, NodePool, ReplyTooLargeError, maybe_number, require_lis
 BATCH_KEYS: Final = 25
 SCAN_COUNT: Final = 100
 #: The number of keys that a sample or search examines before the user has to ask for more.
-KEY_BUDGET: Final = 10_000
+KEYS_EXAMINED_PER_REQUEST: Final = 10_000
 LISTED_KEYS_MAX: Final = 200
 #: Keys with longer names are omitted.
-KEY_BYTES_MAX: Final = 10_000
+KEY_NAME_BYTES_MAX: Final = 10_000
 #: Placeholder for an overlong name, including a name that was too large to receive.
-OVERLONG_KEY: Final = bytes(KEY_BYTES_MAX + 1)
+OVERLONG_KEY_PLACEHOLDER: Final = bytes(KEY_NAME_BYTES_MAX + 1)
 OVERLONG_KEYS_NOTE: Final = (
-    f"Some keys are omitted because their names are longer than {KEY_BYTES_MAX:,} bytes."
+    f"Some keys are omitted because their names are longer than {KEY_NAME_BYTES_MAX:,} bytes."
 )
 #: Sent at the start of a pipeline to keep our reads out of the hot key statistics. Nodes sample the
 #: first argument in a pipeline, and PING has none.
-SKIP_HOT_KEY_SAMPLING: Final = ("PING",)
+HOT_KEY_SAMPLING_DECOY_COMMAND: Final = ("PING",)
 _SEARCH_TIME_LIMIT_S: Final = 3.0
 _DAY_S: Final = 86_400
 
@@ -38,9 +38,9 @@ class AccessMetric:
     """The access statistic that is available under a node's eviction policy."""
 
     name: str
-    subcommand: str
+    object_subcommand: str
     #: Keys whose statistic is in this range count as unused.
-    unused: range
+    unused_key_range: range
 
 
 _READ_COUNT_METRIC: Final = AccessMetric("reads", "FREQ", range(1))
@@ -68,12 +68,12 @@ class KeyMetadata:
     type: str
     size: int | None
     ttl_ms: int | None
-    use: int | None
+    access_metric_value: int | None
 
     def as_json(self) -> dict[str, Json]:
         return {
             "key": escape_bytes(self.key),
-            "node": self.node.ordinal,
+            "node": self.node.display_number,
             "type": self.type,
             "bytes": self.size,
             "expires_in_ms": self.ttl_ms,
@@ -83,14 +83,14 @@ class KeyMetadata:
 def metadata_commands(key: bytes, usage: AccessMetric) -> list[Command]:
     """Return the commands whose replies `parse_key_metadata()` parses.
 
-    `SKIP_HOT_KEY_SAMPLING` isn't needed here, because the first argument of MEMORY USAGE isn't the
-    key.
+    `HOT_KEY_SAMPLING_DECOY_COMMAND` isn't needed here, because the first argument of MEMORY USAGE
+    isn't the key.
     """
     return [
         ("MEMORY", "USAGE", key),
         ("TYPE", key),
         ("PTTL", key),
-        ("OBJECT", usage.subcommand, key),
+        ("OBJECT", usage.object_subcommand, key),
     ]
 
 
@@ -106,7 +106,7 @@ def parse_key_metadata(key: bytes, node: Node, replies: Sequence[Reply]) -> KeyM
 def fetch_key_metadata(node: Node, keys: Sequence[bytes], usage: AccessMetric) -> list[KeyMetadata]:
     """Fetch the metadata of the given keys in rate-limited batches."""
     found = []
-    keys = [key for key in keys if len(key) <= KEY_BYTES_MAX]
+    keys = [key for key in keys if len(key) <= KEY_NAME_BYTES_MAX]
     for start in range(0, len(keys), BATCH_KEYS):
         batch = keys[start : start + BATCH_KEYS]
         replies = node.rate_limited_pipeline(
@@ -130,7 +130,7 @@ def scan_step(node: Node, cursor: str, *more: bytes) -> tuple[str, list[bytes]]:
         try:
             cursor, keys = _scan(node, cursor, 1, more)
         except ReplyTooLargeError as failure:
-            return failure.cursor or "0", [*found, OVERLONG_KEY]
+            return failure.cursor or "0", [*found, OVERLONG_KEY_PLACEHOLDER]
         found += keys
         if cursor == "0":
             break
@@ -150,15 +150,15 @@ def fetch_random_keys(node: Node, count: int) -> list[bytes]:
     try:
         return _key_names(node.rate_limited_pipeline([("RANDOMKEY",)] * count))
     except ReplyTooLargeError:
-        return [OVERLONG_KEY]
+        return [OVERLONG_KEY_PLACEHOLDER]
 
 
 def _key_names(replies: Sequence[Reply]) -> list[bytes]:
     names = (key for key in replies if isinstance(key, bytes))
-    return [key if len(key) <= KEY_BYTES_MAX else OVERLONG_KEY for key in names]
+    return [key if len(key) <= KEY_NAME_BYTES_MAX else OVERLONG_KEY_PLACEHOLDER for key in names]
 
 
-def largest_first(keys: Sequence[KeyMetadata]) -> list[Json]:
+def largest_keys_json(keys: Sequence[KeyMetadata]) -> list[Json]:
     ordered = sorted(keys, key=lambda each: (-(each.size or 0), each.key))
     return [each.as_json() for each in ordered[:LISTED_KEYS_MAX]]
 
@@ -168,19 +168,22 @@ def search_keys(
 ) -> dict[str, Json]:
     """Search a limited number of keys. Pass the returned `cursors` to continue the search."""
     nodes.refresh()
-    starts = cursors or {str(node.ordinal): "0" for node in nodes.primaries}
-    asked = [node for node in nodes.members if str(node.ordinal) in starts]
+    starts = cursors or {str(node.display_number): "0" for node in nodes.primaries}
+    asked = [node for node in nodes.members if str(node.display_number) in starts]
     deadline_s = time.monotonic() + _SEARCH_TIME_LIMIT_S
 
     def search_node(node: Node) -> tuple[str, int, list[KeyMetadata]]:
-        cursor, scanned, keys = starts[str(node.ordinal)], 0, list[bytes]()
-        while scanned * len(asked) < KEY_BUDGET and len(keys) * len(asked) < LISTED_KEYS_MAX:
+        cursor, scanned, keys = starts[str(node.display_number)], 0, list[bytes]()
+        while (
+            scanned * len(asked) < KEYS_EXAMINED_PER_REQUEST
+            and len(keys) * len(asked) < LISTED_KEYS_MAX
+        ):
             cursor, more = scan_step(node, cursor, b"MATCH", pattern_to_glob(pattern))
             keys += more
             scanned += SCAN_COUNT
             if cursor == "0" or time.monotonic() > deadline_s:
                 break
-        if OVERLONG_KEY in keys and OVERLONG_KEYS_NOTE not in notes:
+        if OVERLONG_KEY_PLACEHOLDER in keys and OVERLONG_KEYS_NOTE not in notes:
             notes.append(OVERLONG_KEYS_NOTE)
         return (
             cursor,
@@ -190,11 +193,11 @@ def search_keys(
 
     notes: list[str] = []
     results = dict(run_on_each_node(asked, search_node, notes))
-    next_cursors = {str(node.ordinal): starts[str(node.ordinal)] for node in asked}
+    next_cursors = {str(node.display_number): starts[str(node.display_number)] for node in asked}
     for node, (cursor, _, _) in results.items():
-        next_cursors[str(node.ordinal)] = cursor
+        next_cursors[str(node.display_number)] = cursor
         if cursor == "0":
-            del next_cursors[str(node.ordinal)]
+            del next_cursors[str(node.display_number)]
     return {
         "pattern": pattern,
         "keys": [each.as_json() for _, _, found in results.values() for each in found],

@@ -9,8 +9,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-_ESCAPE: Final = re.compile(rb"\\x([0-9a-f]{2})")
-_LOOKS_ESCAPED: Final = re.compile(r"\\(?=x[0-9a-f]{2})")
+_HEX_ESCAPE_PATTERN: Final = re.compile(rb"\\x([0-9a-f]{2})")
+_AMBIGUOUS_BACKSLASH_PATTERN: Final = re.compile(r"\\(?=x[0-9a-f]{2})")
 _SEPARATOR: Final = re.compile(r"([:/.|])")
 #: Matches UUIDs, hexadecimal numbers, and decimal numbers that aren't part of a word like `v2`.
 _ID_PATTERN: Final = re.compile(
@@ -20,8 +20,8 @@ _ID_PATTERN: Final = re.compile(
 _DIGITS: Final = re.compile(r"[0-9]+")
 _REPEATED_WILDCARDS: Final = re.compile(r"\*(?:[-._]?\*)+")
 #: If a position has more distinct segments than this, all but the frequent ones are treated as IDs.
-_SIBLINGS_MAX: Final = 20
-_PREFIXES_MAX: Final = 200
+_DISTINCT_SEGMENTS_MAX: Final = 20
+_DISTINCT_FIRST_SEGMENTS_MAX: Final = 200
 _SEGMENTS_MAX: Final = 8
 #: Only this many bytes of a key are analyzed. The remainder is treated as an ID.
 _ANALYZED_KEY_BYTES: Final = 256
@@ -32,7 +32,7 @@ def escape_bytes(data: bytes, unescaped_chars: str = "") -> str:
 
     Characters in `unescaped_chars` aren't escaped.
     """
-    text = _LOOKS_ESCAPED.sub(r"\\x5c", data.decode(errors="surrogateescape"))
+    text = _AMBIGUOUS_BACKSLASH_PATTERN.sub(r"\\x5c", data.decode(errors="surrogateescape"))
     if text.isprintable():
         return text
     return "".join(
@@ -46,7 +46,7 @@ def escape_bytes(data: bytes, unescaped_chars: str = "") -> str:
 def unescape_bytes(text: str) -> bytes:
     """Convert escaped text back to bytes. This is the inverse of `escape_bytes()`."""
     data = text.encode(errors="surrogatepass")
-    return _ESCAPE.sub(lambda found: bytes([int(found[1], 16)]), data)
+    return _HEX_ESCAPE_PATTERN.sub(lambda found: bytes([int(found[1], 16)]), data)
 
 
 def pattern_to_glob(pattern: str) -> bytes:
@@ -107,7 +107,9 @@ def detect_patterns(keys: Sequence[tuple[str, ...]]) -> list[str]:
         children = defaultdict[str, Counter[tuple[str, ...]]](Counter)
         for parts, count in members.items():
             if len(parts) > depth:
-                is_prefix = not depth and len(parts) > 1 and len(siblings) <= _PREFIXES_MAX
+                is_prefix = (
+                    not depth and len(parts) > 1 and len(siblings) <= _DISTINCT_FIRST_SEGMENTS_MAX
+                )
                 children[parts[0] if is_prefix else names[parts[depth]]][parts] = count
         groups += [(prefix + name, depth + 1, child) for name, child in children.items()]
     return [found[parts] for parts in keys]
@@ -116,9 +118,11 @@ def detect_patterns(keys: Sequence[tuple[str, ...]]) -> list[str]:
 def _merge_rare_segments(siblings: Counter[str], *, is_first: bool) -> dict[str, str]:
     """Map each of the segments at one position to the form it takes in a pattern."""
     names = {name: name for name in siblings}
-    if len(siblings) <= _SIBLINGS_MAX:
+    if len(siblings) <= _DISTINCT_SEGMENTS_MAX:
         return names
-    frequent_threshold = max(3, siblings.total() / (_PREFIXES_MAX if is_first else _SIBLINGS_MAX))
+    frequent_threshold = max(
+        3, siblings.total() / (_DISTINCT_FIRST_SEGMENTS_MAX if is_first else _DISTINCT_SEGMENTS_MAX)
+    )
     rare = {
         name: name if "\\x" in name else _DIGITS.sub("*", name)
         for name, count in siblings.items()
@@ -126,6 +130,6 @@ def _merge_rare_segments(siblings: Counter[str], *, is_first: bool) -> dict[str,
     }
     stems = Counter(rare.values())
     for name, stem in rare.items():
-        is_common = stems[stem] >= max(3, len(rare) / _SIBLINGS_MAX)
+        is_common = stems[stem] >= max(3, len(rare) / _DISTINCT_SEGMENTS_MAX)
         names[name] = stem if is_common else "*" if is_first else f"{name[0]}*"
     return names

@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 import hiredis
 
 from ...node.client.channel import Command
-from ...node.client.exchange import ClusterRequest, Done, Send
+from ...node.client.cluster_request import ClusterRequest, Done, Send
 from ...node.client.nodes import ClusterNodesLine, myself_line, parse_info_fields
 from ...node.client.topology import Topology
 from ...slots.address import Address
@@ -30,7 +30,7 @@ from ..common.wire import Reply, RespConnection
 #: The client name of our connections, used to filter our own commands out of the slow log.
 CLIENT_NAME: Final = b"clustrio-browse"
 _REPLY_BYTES_MAX: Final = 4_000_000
-_REPLY_PREFIX_BYTES: Final = 64
+_OVERSIZED_REPLY_HEAD_BYTES: Final = 64
 #: Matches a SCAN reply up to its cursor, skipping any preceding replies to PING and ASKING.
 _SCAN_CURSOR_PATTERN: Final = re.compile(rb"(?:\+\w+\r\n)*\*2\r\n\$\d+\r\n(\d+)\r\n\*")
 #: After each batch, wait this multiple of the batch's duration, up to _BATCH_DELAY_MAX_S.
@@ -42,7 +42,7 @@ _SHORT_BATCH_DELAY_FACTOR: Final = 1
 #: Idle nodes also use the shorter delay. These are the interval between idle checks, and the number
 #: of commands from other clients (such as replicas) that still counts as idle.
 _IDLE_CHECK_INTERVAL_S: Final = 0.1
-_IDLE_COMMANDS_MAX: Final = 3
+_IDLE_NODE_COMMANDS_MAX: Final = 3
 #: How long to wait before repeating the idle check on a busy node.
 _BUSY_RECHECK_INTERVAL_S: Final = 2.0
 _RETRY_AFTER_FAILURE_S: Final = 2.0
@@ -63,7 +63,7 @@ class ReplyTooLargeError(AdminError):
         self.cursor = None if found is None else found[1].decode()
 
 
-class _BoundedWire(RespConnection):
+class _SizeLimitedConnection(RespConnection):
     """A Wire that aborts replies that exceed the size limit."""
 
     remaining_bytes, head = _REPLY_BYTES_MAX, b""
@@ -74,7 +74,7 @@ class _BoundedWire(RespConnection):
 
     def receive(self) -> bytes:
         data = super().receive()
-        self.head += data[: _REPLY_PREFIX_BYTES - len(self.head)]
+        self.head += data[: _OVERSIZED_REPLY_HEAD_BYTES - len(self.head)]
         self.remaining_bytes -= len(data)
         if self.remaining_bytes < 0:
             raise ReplyTooLargeError(self.head)
@@ -85,54 +85,57 @@ class Node(Connection):
     """A connection to a node, along with the node's last known position in the cluster."""
 
     def __init__(self, address: Address, nodes: "NodePool", number: int) -> None:
-        super().__init__(address, nodes.access, nodes.database)
-        self._nodes = nodes
+        super().__init__(address, nodes.connection_options, nodes.database)
+        self._pool = nodes
         #: A stable number for this node, starting at 1.
-        self.ordinal = number
+        self.display_number = number
         self.slots = SlotSet()
         #: The zero-based index of the node's shard, in slot order.
-        self.shard = 0
+        self.shard_index = 0
         #: The error from the last request, or None if it succeeded.
-        self.failure: AdminError | None = None
+        self.last_error: AdminError | None = None
         #: Whether reading a key counts as an access, as it does before Redis 7.2.
         self.reads_count_as_access = False
         #: The number of commands that we have sent, by command name.
-        self.sent_commands = Counter[str]()
+        self.sent_command_counts = Counter[str]()
         #: Hold this lock to use the connection for more than one pipeline.
         self.lock = threading.RLock()
         self._rate_limit_lock = threading.Lock()
         self._batch_count = 0
         #: Both stay false until the second idle check.
         self._is_idle = self._is_busy = False
-        self._checked_at_s = 0.0
+        self._idle_checked_at_s = 0.0
         self._other_clients_command_count: int | None = None
         self._batch_durations_s = deque[float](maxlen=5)
         self._retry_at_s = self._next_batch_at_s = self._round_trip_s = 0.0
 
-    def replies(self, commands: Sequence[Command]) -> list[Reply]:
+    def call_pipeline(self, commands: Sequence[Command]) -> list[Reply]:
         with self.lock:
-            if self.failure is not None and time.monotonic() < self._retry_at_s:
-                raise UnreachableError(self.failure.text, self.failure.hint)
+            if self.last_error is not None and time.monotonic() < self._retry_at_s:
+                raise UnreachableError(self.last_error.text, self.last_error.hint)
             try:
                 found = super().replies(commands)
             except (UnreachableError, ReplyError) as failure:
-                self.failure, self._retry_at_s = failure, time.monotonic() + _RETRY_AFTER_FAILURE_S
+                self.last_error, self._retry_at_s = (
+                    failure,
+                    time.monotonic() + _RETRY_AFTER_FAILURE_S,
+                )
                 raise
-            self.failure = None
-            self.sent_commands.update(as_text(args[0]).lower() for args in commands)
+            self.last_error = None
+            self.sent_command_counts.update(as_text(args[0]).lower() for args in commands)
             return found
 
     def rate_limited_pipeline(self, commands: Sequence[Command]) -> list[Reply]:
-        """Like `replies()`, but rate-limited: batches run one at a time, with a delay
+        """Like `call_pipeline()`, but rate-limited: batches run one at a time, with a delay
         after each.
         """
         with self._rate_limit_lock:
             time.sleep(max(0, self._next_batch_at_s - time.monotonic()))
             with self.lock:
                 # Connect first, so that the connection time isn't included in the measurement.
-                self.replies([])
+                self.call_pipeline([])
                 started_s = time.monotonic()
-                found = self.replies(commands)
+                found = self.call_pipeline(commands)
             ended_s = time.monotonic()
             self._batch_durations_s.append(ended_s - started_s - self._round_trip_s)
             # Use the median, because a single slow batch is more likely caused by this machine than
@@ -148,30 +151,30 @@ class Node(Connection):
         """Return whether other clients are barely using the node, so our batches won't
         delay them.
         """
-        elapsed_s = now_s - self._checked_at_s
+        elapsed_s = now_s - self._idle_checked_at_s
         if elapsed_s < (_BUSY_RECHECK_INTERVAL_S if self._is_busy else _IDLE_CHECK_INTERVAL_S):
             return self._is_idle
         with self.lock:
-            (reply,) = self.replies([("INFO", "stats")])
+            (reply,) = self.call_pipeline([("INFO", "stats")])
             total = parse_info_fields(as_text(reply)).get("total_commands_processed", "")
-            count = int(total) - self.sent_commands.total() if total.isdecimal() else None
-        before, self._other_clients_command_count, self._checked_at_s = (
+            count = int(total) - self.sent_command_counts.total() if total.isdecimal() else None
+        before, self._other_clients_command_count, self._idle_checked_at_s = (
             self._other_clients_command_count,
             count,
             now_s,
         )
         # The count decreases if the node rejects some of our commands. It is meaningless in that
         # case, so don't assume that the node is idle.
-        most = _IDLE_COMMANDS_MAX * max(1, elapsed_s)
+        most = _IDLE_NODE_COMMANDS_MAX * max(1, elapsed_s)
         self._is_idle = count is not None and before is not None and abs(count - before) <= most
         self._is_busy = not self._is_idle and (count is None or before is not None)
         return self._is_idle
 
     def _connect(self) -> RespConnection:
         # A request may still be in progress when the view is closed.
-        if self._nodes.is_closed:
+        if self._pool.is_closed:
             raise ConnectionError("the data browser has been closed")
-        wire = _BoundedWire(super()._connect().socket)
+        wire = _SizeLimitedConnection(super()._connect().socket)
         try:
             trips_s = []
             for args in (("CLIENT", "SETNAME", CLIENT_NAME), ("CLIENT", "NO-TOUCH", "ON")):
@@ -183,7 +186,7 @@ class Node(Connection):
             wire.close()
             raise
         self._round_trip_s = min(trips_s)
-        self.sent_commands.update(client=2, readwrite=1)
+        self.sent_command_counts.update(client=2, readwrite=1)
         return wire
 
 
@@ -199,14 +202,14 @@ class NodePool:
         first, in slot order.
         """
         self.seeds = seeds
-        self.access = access
+        self.connection_options = access
         self.database = database
         self.is_cluster = self.is_closed = False
         self.members: list[Node] = []
         self.primaries: list[Node] = []
         self._nodes_by_address: dict[Address, Node] = {}
         self._lock = threading.RLock()
-        self._fresh_until_s = 0.0
+        self._topology_expires_at_s = 0.0
         for seed in seeds:
             self._get_or_create_node(seed)
 
@@ -226,11 +229,11 @@ class NodePool:
     def refresh(self, *, is_urgent: bool = False) -> None:
         """Refresh the slot map. Raise AdminError if no node has ever responded."""
         with self._lock:
-            if not is_urgent and time.monotonic() < self._fresh_until_s:
+            if not is_urgent and time.monotonic() < self._topology_expires_at_s:
                 return
             failures = []
             for node in sorted(
-                self._nodes_by_address.values(), key=lambda node: node.failure is not None
+                self._nodes_by_address.values(), key=lambda node: node.last_error is not None
             ):
                 try:
                     self._read_topology_from(node)
@@ -240,13 +243,13 @@ class NodePool:
                 break
             if not self.members:
                 raise failures[0]
-            self._fresh_until_s = time.monotonic() + _TOPOLOGY_TTL_S
+            self._topology_expires_at_s = time.monotonic() + _TOPOLOGY_TTL_S
 
     def _read_topology_from(self, asked: Node) -> None:
         try:
             lines = read_cluster_nodes(asked)
         except ReplyError as refusal:
-            if asked.failure is not None or self.is_cluster or refusal.kind == "NOAUTH":
+            if asked.last_error is not None or self.is_cluster or refusal.error_code == "NOAUTH":
                 raise
             self.members = self.primaries = [asked]
             return
@@ -271,20 +274,20 @@ class NodePool:
                 lines_by_address, key=lambda it: (not lines_by_address[it].slots, shard_of[it], it)
             )
             for number, address in enumerate(ordered, 1):
-                self._get_or_create_node(address).ordinal = number
+                self._get_or_create_node(address).display_number = number
         for address, line in lines_by_address.items():
             node = self._get_or_create_node(address)
-            node.slots, node.shard = line.slots, shard_of[address]
+            node.slots, node.shard_index = line.slots, shard_of[address]
         self.is_cluster = True
         self.members = sorted(
-            map(self._get_or_create_node, lines_by_address), key=lambda node: node.ordinal
+            map(self._get_or_create_node, lines_by_address), key=lambda node: node.display_number
         )
         self.primaries = [node for node in self.members if node.slots]
 
     def owner_of(self, key: bytes | None) -> Node:
         """Return the primary that owns a key. If `key` is None, prefer any responsive node."""
         if key is None or not self.is_cluster:
-            return min(self.primaries or self.members, key=lambda node: node.failure is not None)
+            return min(self.primaries or self.members, key=lambda node: node.last_error is not None)
         slot = key_slot(key)
         for node in self.primaries:
             if slot in node.slots:
@@ -301,13 +304,13 @@ class NodePool:
             Topology([node.address]), None, *commands, retries_only_redirects=True
         )
         for _ in range(_REDIRECTS_MAX):
-            send = exchange.step
+            send = exchange.next_step
             assert isinstance(send, Send)
             # A redirect can name any address. Only connect to known members, so that the password
             # isn't sent anywhere else.
             node = self._nodes_by_address.get(send.address) or self.owner_of(key)
             try:
-                exchange.answered(node.replies(send.commands))
+                exchange.on_replies(node.call_pipeline(send.commands))
             except UnreachableError:
                 self.refresh(is_urgent=True)
                 owner = self.owner_of(key)
@@ -317,8 +320,8 @@ class NodePool:
                     Topology([owner.address]), None, *commands, retries_only_redirects=True
                 )
                 continue
-            if isinstance(exchange.step, Done):
-                return node, exchange.step.replies
+            if isinstance(exchange.next_step, Done):
+                return node, exchange.next_step.replies
             self.refresh(is_urgent=True)
         raise AdminError(
             f"{node.address} does not serve this key (gave up after {_REDIRECTS_MAX} attempts)",
@@ -336,7 +339,7 @@ def run_on_each_node(
         try:
             yield node, future.result()
         except AdminError as failure:
-            notes.append(f"Node {node.ordinal} was skipped: {failure.text.rstrip('.')}.")
+            notes.append(f"Node {node.display_number} was skipped: {failure.text.rstrip('.')}.")
 
 
 def as_text(argument: object) -> str:

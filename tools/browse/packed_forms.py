@@ -17,27 +17,27 @@ from .keys import KeyMetadata
 
 #: A key that uses more memory than this can't be stored inline, so its value isn't read. The
 #: margins allow for servers whose encodings are less compact.
-_MEMORY_MAX_BYTES: Final = {
+_INLINE_MEMORY_MAX_BY_TYPE: Final = {
     "string": 2 * VALUE_MAX_BYTES,
     "ReJSON-RL": 4 * VALUE_MAX_BYTES,
     **dict.fromkeys(("hash", "set", "zset", "list"), 32_000),
 }
 #: The limits of the listpack encoding. Beyond them, a hash or set is only packed if it has few
 #: members, and a sorted set never is.
-_MEMBERS_MAX: Final = 128
-_MEMBER_MAX_BYTES: Final = 64
-_LONG_MEMBERS_MAX: Final = 16
-_TEXT_MAX_BYTES: Final = 1024
-_RECORDS_MAX_BYTES: Final = 4096
+_LISTPACK_ENTRIES_MAX: Final = 128
+_LISTPACK_VALUE_MAX_BYTES: Final = 64
+_ENTRIES_MAX_WITH_LONG_VALUES: Final = 16
+_PACKED_ELEMENT_MAX_BYTES: Final = 1024
+_PACKED_HASH_OR_SET_MAX_BYTES: Final = 4096
 _LIST_MAX_BYTES: Final = 1024
 _INTSET_MEMBERS_MAX: Final = 512
 #: A longer text needs two more bytes for its length.
-_WIDE_LENGTH_THRESHOLD: Final = 240
+_THREE_BYTE_LENGTH_MIN: Final = 240
 
 
 def may_be_inline(key: KeyMetadata) -> bool:
     """Return whether a key's type and size make it worth reading its value."""
-    return key.size is not None and key.size <= _MEMORY_MAX_BYTES.get(key.type, -1)
+    return key.size is not None and key.size <= _INLINE_MEMORY_MAX_BY_TYPE.get(key.type, -1)
 
 
 def value_read_command(key: KeyMetadata) -> Command:
@@ -46,11 +46,11 @@ def value_read_command(key: KeyMetadata) -> Command:
         case "string":
             return ("GETRANGE", key.key, 0, VALUE_MAX_BYTES)
         case "hash":
-            return ("HSCAN", key.key, 0, "COUNT", _MEMBERS_MAX)
+            return ("HSCAN", key.key, 0, "COUNT", _LISTPACK_ENTRIES_MAX)
         case "set":
             return ("SSCAN", key.key, 0, "COUNT", _INTSET_MEMBERS_MAX)
         case "zset":
-            return ("ZRANGE", key.key, 0, _MEMBERS_MAX, "WITHSCORES")
+            return ("ZRANGE", key.key, 0, _LISTPACK_ENTRIES_MAX, "WITHSCORES")
         case "list":
             return ("LRANGE", key.key, 0, _LIST_MAX_BYTES // 2)
     return ("JSON.GET", key.key)
@@ -89,8 +89,8 @@ def _length_prefixed(text: bytes) -> bytes:
     size = len(text)
     return (
         bytes([size])
-        if size < _WIDE_LENGTH_THRESHOLD
-        else struct.pack("<BH", _WIDE_LENGTH_THRESHOLD, size & 0xFFFF)
+        if size < _THREE_BYTE_LENGTH_MIN
+        else struct.pack("<BH", _THREE_BYTE_LENGTH_MIN, size & 0xFFFF)
     ) + text
 
 
@@ -105,9 +105,17 @@ def _encode_hash_or_set(texts: Sequence[bytes], has_values: bool) -> bytes | Non
         numbers = sorted(map(int, texts))
         width = next(each for each in (2, 4, 8) if numbers[-1].bit_length() < 8 * each)
         return bytes(2) + b"".join(each.to_bytes(width, "little") for each in numbers)
-    count_max = _MEMBERS_MAX if longest <= _MEMBER_MAX_BYTES else _LONG_MEMBERS_MAX
+    count_max = (
+        _LISTPACK_ENTRIES_MAX
+        if longest <= _LISTPACK_VALUE_MAX_BYTES
+        else _ENTRIES_MAX_WITH_LONG_VALUES
+    )
     form = b"".join(map(_length_prefixed, texts))
-    fits = count <= count_max and longest <= _TEXT_MAX_BYTES and len(form) <= _RECORDS_MAX_BYTES
+    fits = (
+        count <= count_max
+        and longest <= _PACKED_ELEMENT_MAX_BYTES
+        and len(form) <= _PACKED_HASH_OR_SET_MAX_BYTES
+    )
     return bytes([1, count]) + form if fits else None
 
 
@@ -116,7 +124,7 @@ def _encode_sorted_set(texts: Sequence[bytes]) -> bytes | None:
         raise ValueError("the reply isn't a list of members and scores")
     members, scores = texts[::2], [float(each) for each in texts[1::2]]
     count = len(members)
-    if count > _MEMBERS_MAX or max(map(len, members)) > _MEMBER_MAX_BYTES:
+    if count > _LISTPACK_ENTRIES_MAX or max(map(len, members)) > _LISTPACK_VALUE_MAX_BYTES:
         return None
     tags = bytes(zlib.crc32(each) & 255 for each in members)
     numbers = struct.pack(f"<{count}H{count}d", *accumulate(map(len, members)), *scores)

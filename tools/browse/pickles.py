@@ -18,10 +18,10 @@ from ..admin.screen import Json
 from .names import escape_bytes
 
 #: The start of a pickle with protocol 2 or later. Older protocols have no signature.
-_SIGNATURES: Final = tuple(bytes([0x80, protocol]) for protocol in range(2, 6))
+_PICKLE_MAGIC_PREFIXES: Final = tuple(bytes([0x80, protocol]) for protocol in range(2, 6))
 #: Where a pickle can start in a value. Flask-Caching prepends `!`, and Clustrio's own backends for
 #: Django and Flask prepend a 16-byte signature.
-_PICKLE_OFFSETS: Final = (0, 1, 16)
+_PICKLE_START_OFFSETS: Final = (0, 1, 16)
 _ZLIB_SIGNATURES: Final = (b"x\x01", b"x^", b"x\x9c", b"x\xda")
 _OPCODES_MAX: Final = 100_000
 _LISTED_OPCODES_MAX: Final = 2000
@@ -47,7 +47,7 @@ class _Placeholder:
     """A placeholder for a container, or for the result of a call."""
 
     #: How the object would be created, such as its class, arguments and state.
-    construction: dict[str, object] = field(factory=dict)
+    constructor_info: dict[str, object] = field(factory=dict)
     items: list[object] = field(factory=list)
     #: The entries of a mapping. A dict would hash the keys, which an attacker can make slow.
     pairs: list[tuple[object, object]] = field(factory=list)
@@ -56,22 +56,24 @@ class _Placeholder:
 
 def may_be_pickle(head: bytes) -> bool:
     """Return whether a value starts like a pickle, or like zlib data that could contain one."""
-    is_plain = any(head.startswith(_SIGNATURES, start) for start in _PICKLE_OFFSETS)
+    is_plain = any(
+        head.startswith(_PICKLE_MAGIC_PREFIXES, start) for start in _PICKLE_START_OFFSETS
+    )
     return is_plain or head.startswith(_ZLIB_SIGNATURES)
 
 
 def extract_pickle(data: bytes, bytes_max: int) -> bytes | None:
     """Return the pickle in a value, decompressing at most `bytes_max` bytes, or None."""
-    for start in _PICKLE_OFFSETS:
+    for start in _PICKLE_START_OFFSETS:
         # After a prefix, also require the final STOP opcode, to rule out other binary data.
-        if data.startswith(_SIGNATURES, start) and (not start or data.endswith(b".")):
+        if data.startswith(_PICKLE_MAGIC_PREFIXES, start) and (not start or data.endswith(b".")):
             return data[start:]
     if data.startswith(_ZLIB_SIGNATURES):
         try:
             data = zlib.decompressobj().decompress(data, bytes_max)
         except zlib.error:
             return None
-    return data if data.startswith(_SIGNATURES) else None
+    return data if data.startswith(_PICKLE_MAGIC_PREFIXES) else None
 
 
 def disassemble(data: bytes) -> str:
@@ -107,7 +109,7 @@ class _PickleMachine:
         self.result: object = None
         self._stack: list[object] = []
         #: The stacks that each MARK has set aside.
-        self._marked_stacks: list[list[object]] = []
+        self._metastack: list[list[object]] = []
         self._memo: dict[str, object] = {}
 
     def step(self, name: str, argument: Any) -> None:
@@ -118,7 +120,7 @@ class _PickleMachine:
             case "STOP":
                 self.result = self._stack.pop()
             case "MARK":
-                self._marked_stacks.append(self._stack)
+                self._metastack.append(self._stack)
                 self._stack = []
             case "POP" if self._stack:
                 self._stack.pop()
@@ -135,7 +137,7 @@ class _PickleMachine:
                 self._top_container().pairs += pairs
             case "BUILD":
                 state = self._stack.pop()
-                self._top_container().construction["state"] = state
+                self._top_container().constructor_info["state"] = state
             case _:
                 value = self._value_for_opcode(name, argument)
                 self._stack.append(value)
@@ -187,7 +189,7 @@ class _PickleMachine:
         return [self._stack.pop() for _ in range(count)][::-1]
 
     def _pop_to_mark(self) -> list[object]:
-        items, self._stack = self._stack, self._marked_stacks.pop()
+        items, self._stack = self._stack, self._metastack.pop()
         return items
 
     def _top_container(self) -> _Placeholder:
@@ -234,7 +236,7 @@ class _Renderer:
         if len(parents) >= _DEPTH_MAX:
             return "(nested too deeply)"
         parents = (*parents, value)
-        if not value.construction:
+        if not value.constructor_info:
             return (
                 self._render_dict(value, parents)
                 if value.is_dict
@@ -242,7 +244,7 @@ class _Renderer:
             )
         if self._remaining_chars <= 0:
             return "…"
-        parts = {name: self.render(each, parents) for name, each in value.construction.items()}
+        parts = {name: self.render(each, parents) for name, each in value.constructor_info.items()}
         parts |= {
             "items": self._render_list(value, parents),
             "entries": self._render_dict(value, parents),

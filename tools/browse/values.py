@@ -21,7 +21,7 @@ from ..admin.screen import Json
 from ..cache.entries import EntryKind, decompress_untrusted, is_entry, parse_entry_untrusted
 from ..common.wire import Reply
 from .keys import (
-    SKIP_HOT_KEY_SAMPLING,
+    HOT_KEY_SAMPLING_DECOY_COMMAND,
     AccessMetric,
     KeyMetadata,
     metadata_commands,
@@ -53,11 +53,11 @@ _MODULE_INFO_COMMANDS: Final = {
     "array": ("ARINFO", b"count"),
 }
 #: The number of vectors per page, and the number of components that are shown of each.
-_PAGE_VECTORS: Final = 20
-_COMPONENTS_MAX: Final = 8
+_VECTORS_PER_PAGE: Final = 20
+_VECTOR_COMPONENTS_SHOWN_MAX: Final = 8
 #: The number of consumer groups that are shown, and of consumers and pending entries per group.
-_GROUPS_MAX: Final = 20
-_PER_GROUP_MAX: Final = 10
+_CONSUMER_GROUPS_SHOWN_MAX: Final = 20
+_ROWS_PER_CONSUMER_GROUP_MAX: Final = 10
 
 
 def content_hash(data: bytes) -> str:
@@ -73,7 +73,7 @@ def read_key(nodes: NodePool, key: bytes, usage: AccessMetric, cursor: str = "")
     location: dict[str, Json] = {
         "key": escape_bytes(key),
         "slot": key_slot(key) if nodes.is_cluster else None,
-        "node": node.ordinal,
+        "node": node.display_number,
         "address": str(node.address),
     }
     metadata = parse_key_metadata(key, node, replies)
@@ -88,7 +88,7 @@ def read_key(nodes: NodePool, key: bytes, usage: AccessMetric, cursor: str = "")
         **metadata.as_json(),
         "exists": True,
         "usage": usage.name,
-        "use": metadata.use,
+        "use": metadata.access_metric_value,
         "counts_as_use": node.reads_count_as_access,
         **value,
     }
@@ -104,7 +104,7 @@ class _ValueReader:
     def _call(self, name: str, *arguments: bytes | str | int) -> Reply:
         command: Command = (*name.split(), self._metadata.key, *arguments)
         node, (_, reply) = self._nodes.send_to_owner(
-            self._metadata.key, [SKIP_HOT_KEY_SAMPLING, command]
+            self._metadata.key, [HOT_KEY_SAMPLING_DECOY_COMMAND, command]
         )
         if isinstance(reply, Exception):
             raise node.reply_error(command, reply)
@@ -116,7 +116,10 @@ class _ValueReader:
             return {"note": "The document is too large to display: try JSON.GET with a path."}
         if kind == _JSON_TYPE:
             data = _as_bytes(self._call("JSON.GET"))
-            return {**_text_fields(data, is_complete=len(data) <= PAGE_BYTES), **_decode_json(data)}
+            return {
+                **_text_and_version_json(data, is_complete=len(data) <= PAGE_BYTES),
+                **_decode_json(data),
+            }
         if kind in _MODULE_INFO_COMMANDS:
             return self._read_module_value(cursor)
         if kind.encode() not in LENGTH_COMMANDS:
@@ -167,7 +170,9 @@ class _ValueReader:
             data = data[:_BINARY_PAGE_BYTES]
         end = start + len(data)
         return {
-            **_text_fields(data, is_complete=not start and end >= length and not is_entry(data)),
+            **_text_and_version_json(
+                data, is_complete=not start and end >= length and not is_entry(data)
+            ),
             "is_binary": not is_text,
             "start": start,
             "end": end,
@@ -186,22 +191,25 @@ class _ValueReader:
         if kind in ("hash", "set"):
             name = "HSCAN" if kind == "hash" else "SSCAN"
             after, found = _as_list(self._call(name, cursor or "0", "COUNT", count))
-            rows = _grouped(found, 2 if kind == "hash" else 1)
+            rows = _split_reply_into_rows(found, 2 if kind == "hash" else 1)
             return rows, None if after == b"0" else as_text(after)
         if kind == "stream":
             entries = _as_list(self._call("XREVRANGE", cursor or "+", "-", "COUNT", count + 1))
             pairs = [_as_list(each) for each in entries]
             rows = [
-                (_as_bytes(name), b"  ".join(b" ".join(pair) for pair in _grouped(fields, 2)))
+                (
+                    _as_bytes(name),
+                    b"  ".join(b" ".join(pair) for pair in _split_reply_into_rows(fields, 2)),
+                )
                 for name, fields in pairs
             ]
             return rows[:count], as_text(rows[count][0]) if rows[count:] else None
         start = _parse_offset_cursor(cursor)
         end = start + count
         if kind == "zset":
-            rows = _grouped(self._call("ZREVRANGE", start, end - 1, "WITHSCORES"), 2)
+            rows = _split_reply_into_rows(self._call("ZREVRANGE", start, end - 1, "WITHSCORES"), 2)
         else:
-            elements = _grouped(self._call("LRANGE", start, end - 1), 1)
+            elements = _split_reply_into_rows(self._call("LRANGE", start, end - 1), 1)
             rows = [(b"%d" % index, *each) for index, each in enumerate(elements, start)]
         return rows, str(end) if end < length else None
 
@@ -209,15 +217,20 @@ class _ValueReader:
         """Return a stream's consumer groups, with some of their consumers and pending entries."""
         try:
             groups = _as_list(self._call("XINFO GROUPS"))
-            found = [self._describe_consumer_group(_as_map(each)) for each in groups[:_GROUPS_MAX]]
+            found = [
+                self._describe_consumer_group(_as_map(each))
+                for each in groups[:_CONSUMER_GROUPS_SHOWN_MAX]
+            ]
         except (ReplyError, ReplyTooLargeError) as failure:
             return {"note": f"The consumer groups are not shown: {failure.text}."}
         return {"groups": found, "group_count": len(groups)}
 
     def _describe_consumer_group(self, group: dict[bytes, Reply]) -> Json:
         name = _as_bytes(group.get(b"name"))
-        consumers = map(_as_map, _as_list(self._call("XINFO CONSUMERS", name))[:_PER_GROUP_MAX])
-        pending = _as_list(self._call("XPENDING", name, "-", "+", _PER_GROUP_MAX))
+        consumers = map(
+            _as_map, _as_list(self._call("XINFO CONSUMERS", name))[:_ROWS_PER_CONSUMER_GROUP_MAX]
+        )
+        pending = _as_list(self._call("XPENDING", name, "-", "+", _ROWS_PER_CONSUMER_GROUP_MAX))
         return {
             "name": _format_cell(name),
             "consumer_count": _format_cell(group.get(b"consumers")),
@@ -271,10 +284,10 @@ class _ValueReader:
         except ValueError:
             raise _wrong_cursor_error() from None
         try:
-            reply = self._call("VRANGE", start, "+", _PAGE_VECTORS + 1)
+            reply = self._call("VRANGE", start, "+", _VECTORS_PER_PAGE + 1)
         except ReplyError:
             # Older versions of Redis can't list the elements in order.
-            reply = self._call("VRANDMEMBER", _PAGE_VECTORS)
+            reply = self._call("VRANDMEMBER", _VECTORS_PER_PAGE)
         names = [_as_bytes(each) for each in _as_list(reply)]
         rows: list[Sequence[bytes]] = [
             (
@@ -282,17 +295,18 @@ class _ValueReader:
                 _format_vector(self._call("VEMB", name)),
                 _as_bytes(self._call("VGETATTR", name)),
             )
-            for name in names[:_PAGE_VECTORS]
+            for name in names[:_VECTORS_PER_PAGE]
         ]
-        return rows, names[_PAGE_VECTORS].hex() if names[_PAGE_VECTORS:] else None
+        return rows, names[_VECTORS_PER_PAGE].hex() if names[_VECTORS_PER_PAGE:] else None
 
 
 def _format_vector(reply: Reply) -> bytes:
     components = _as_list(reply)
     text = ", ".join(
-        f"{float(_as_bytes(each) or b'nan'):.4g}" for each in components[:_COMPONENTS_MAX]
+        f"{float(_as_bytes(each) or b'nan'):.4g}"
+        for each in components[:_VECTOR_COMPONENTS_SHOWN_MAX]
     )
-    return (f"{text}, …" if len(components) > _COMPONENTS_MAX else text).encode()
+    return (f"{text}, …" if len(components) > _VECTOR_COMPONENTS_SHOWN_MAX else text).encode()
 
 
 def _as_map(reply: Reply) -> dict[bytes, Reply]:
@@ -332,7 +346,7 @@ def _as_list(reply: Reply) -> list[Reply]:
     return reply if isinstance(reply, list) else []
 
 
-def _grouped(reply: Reply, size: int) -> list[Sequence[bytes]]:
+def _split_reply_into_rows(reply: Reply, size: int) -> list[Sequence[bytes]]:
     items = [_as_bytes(each) for each in _as_list(reply)]
     return [items[start : start + size] for start in range(0, len(items), size)]
 
@@ -368,7 +382,7 @@ def _pickle_summary(data: bytes) -> str | None:
         return None
 
 
-def _text_fields(data: bytes, *, is_complete: bool) -> dict[str, Json]:
+def _text_and_version_json(data: bytes, *, is_complete: bool) -> dict[str, Json]:
     text = escape_bytes(data[:PAGE_BYTES], _UNESCAPED_WHITESPACE)
     return {"text": text, "version": content_hash(data) if is_complete else None}
 
@@ -430,9 +444,9 @@ def _decode_cache_entry(data: bytes, ttl_ms: int | None) -> dict[str, Json]:
     cache: dict[str, Json] = {
         "kind": entry.kind.name.lower(),
         "age_ms": entry.age_ms if is_timed else None,
-        "fresh_ms": entry.fresh_ms if is_timed else None,
+        "fresh_ms": entry.remaining_fresh_ms if is_timed else None,
         "stale_ms": entry.body.stale_ms,
-        "load_ms": entry.body.load_ms,
+        "load_ms": entry.body.load_duration_ms,
         "tags": [_to_json_compatible(tag) for tag in entry.body.tags],
     }
     return {"cache": cache, "decoded": _to_json_compatible(value), "format": "MessagePack"}

@@ -18,7 +18,7 @@ from ..admin.screen import Json
 from ..common.web import json_response
 from .activity import ActivityMonitor
 from .compression import CompressionEstimate
-from .console import Console, ViewLockedError, autocomplete_commands
+from .console import Console, ReadOnlyViewError, autocomplete_commands
 from .deletion import PatternDeletion
 from .keys import search_keys
 from .memory import MemorySample
@@ -28,9 +28,9 @@ from .values import read_key
 
 #: How long to wait for a node before showing the results without it.
 NODE_TIMEOUT_S: Final = 2.0
-_UNLOCK_DURATION_S: Final = 15 * 60
+_WRITE_UNLOCK_DURATION_S: Final = 15 * 60
 #: How long to sample per request. The page keeps polling, which gradually refines the estimate.
-_WORK_PER_REQUEST_S: Final = 0.8
+_SAMPLING_TIME_PER_REQUEST_S: Final = 0.8
 
 _Body = Mapping[str, object]
 
@@ -51,16 +51,16 @@ class DataView:
 
         has_ring: Whether the cluster ring view is served as well.
         """
-        self._has_ring_view = has_ring
-        self._may_unlock = may_unlock
-        self._open(NodePool(seeds, access, database))
+        self._serves_cluster_ring_page = has_ring
+        self._may_unlock_writes = may_unlock
+        self._use_node_pool(NodePool(seeds, access, database))
 
-    def _open(self, nodes: NodePool) -> None:
+    def _use_node_pool(self, nodes: NodePool) -> None:
         self._unlocked_until_s = 0.0
         self.nodes = nodes
         self.sample = MemorySample(nodes)
         self.activity = ActivityMonitor(nodes)
-        self._console = Console(nodes, self._is_unlocked)
+        self._console = Console(nodes, self._are_writes_allowed)
         #: The most recent preview of a deletion.
         self._deletion: PatternDeletion | None = None
         self._estimate: CompressionEstimate | None = None
@@ -68,7 +68,7 @@ class DataView:
     def close(self) -> None:
         self.nodes.close()
 
-    def _is_unlocked(self) -> bool:
+    def _are_writes_allowed(self) -> bool:
         return self._remaining_unlocked_s() > 0
 
     def _remaining_unlocked_s(self) -> float:
@@ -82,7 +82,7 @@ class DataView:
         except AdminError as failure:
             # Return 200, because the request itself was valid, and browsers log other status codes
             # as page errors.
-            is_locked = isinstance(failure, ViewLockedError)
+            is_locked = isinstance(failure, ReadOnlyViewError)
             error = {"error": failure.text, "next": failure.hint, "is_locked": is_locked}
             return json_response(200, error)
 
@@ -90,21 +90,23 @@ class DataView:
         match name, body:
             case "activity", _:
                 return {
-                    **self.activity.now(),
-                    **self._lock_state(),
-                    "has_ring": self._has_ring_view,
+                    **self.activity.current_activity(),
+                    **self._write_lock_json(),
+                    "has_ring": self._serves_cluster_ring_page,
                 }
             case "memory", _:
                 if body.get("again"):
                     self.sample.restart()
                 if body.get("more"):
-                    self.sample.extend()
-                return self.sample.overview(_WORK_PER_REQUEST_S, self.activity.notable_keys)
+                    self.sample.raise_target_key_count()
+                return self.sample.overview(
+                    _SAMPLING_TIME_PER_REQUEST_S, self.activity.hot_or_slow_keys
+                )
             case "compression", _:
                 estimate = self._estimate
                 if estimate is None or body.get("again"):
                     self._estimate = estimate = CompressionEstimate(self.sample)
-                return estimate.step(_WORK_PER_REQUEST_S)
+                return estimate.continue_estimate(_SAMPLING_TIME_PER_REQUEST_S)
             case "pattern", {"pattern": str(pattern)}:
                 return self.sample.pattern_details(pattern)
             case "related", {"key": str(key)}:
@@ -112,7 +114,7 @@ class DataView:
             case "search", {"pattern": str(pattern), "cursors": None | dict() as cursors}:
                 return search_keys(self.nodes, pattern, cursors and _parse_cursors(cursors))
             case "key", {"key": str(key), "cursor": str(cursor)} if cursor.isascii():
-                return read_key(self.nodes, unescape_bytes(key), self.sample.usage, cursor)
+                return read_key(self.nodes, unescape_bytes(key), self.sample.access_metric, cursor)
             case "commands", _:
                 return autocomplete_commands()
             case "console", {"line": str(line)}:
@@ -121,21 +123,28 @@ class DataView:
                 self._console.apply_edit(_unescape_args(args), _unescape_args(read), version)
                 return {}
             case "preview", {"pattern": str(pattern)}:
-                self._deletion = deletion = PatternDeletion(self.nodes, pattern, self._is_unlocked)
-                return deletion.preview(_WORK_PER_REQUEST_S)
+                self._deletion = deletion = PatternDeletion(
+                    self.nodes, pattern, self._are_writes_allowed
+                )
+                return deletion.preview(_SAMPLING_TIME_PER_REQUEST_S)
             case "preview", {"ticket": str(ticket)}:
-                return self._find_deletion(ticket).preview(_WORK_PER_REQUEST_S)
+                return self._find_deletion(ticket).preview(_SAMPLING_TIME_PER_REQUEST_S)
             case "delete", {"ticket": str(ticket)}:
-                return self._find_deletion(ticket).delete(_WORK_PER_REQUEST_S)
+                return self._find_deletion(ticket).delete(_SAMPLING_TIME_PER_REQUEST_S)
             case "lock", {"unlock": bool(is_unlocking)}:
-                if is_unlocking and not self._may_unlock:
+                if is_unlocking and not self._may_unlock_writes:
                     raise AdminError("this page cannot be unlocked", "start it without --read-only")
-                self._unlocked_until_s = time.time() + _UNLOCK_DURATION_S if is_unlocking else 0
-                return self._lock_state()
+                self._unlocked_until_s = (
+                    time.time() + _WRITE_UNLOCK_DURATION_S if is_unlocking else 0
+                )
+                return self._write_lock_json()
             case "database", {"number": int(number)} if number >= 0:
-                old, new = self.nodes, NodePool(self.nodes.seeds, self.nodes.access, int(number))
+                old, new = (
+                    self.nodes,
+                    NodePool(self.nodes.seeds, self.nodes.connection_options, int(number)),
+                )
                 new.refresh()
-                self._open(new)
+                self._use_node_pool(new)
                 old.close()
                 return {}
         raise HttpError(
@@ -148,8 +157,11 @@ class DataView:
             raise AdminError("this preview is out of date", "close it and start again")
         return deletion
 
-    def _lock_state(self) -> dict[str, Json]:
-        return {"unlocked_s": round(self._remaining_unlocked_s()), "may_unlock": self._may_unlock}
+    def _write_lock_json(self) -> dict[str, Json]:
+        return {
+            "unlocked_s": round(self._remaining_unlocked_s()),
+            "may_unlock": self._may_unlock_writes,
+        }
 
 
 def _unescape_args(texts: Sequence[object]) -> list[bytes]:

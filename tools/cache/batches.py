@@ -10,7 +10,7 @@ from attrs import define, field
 from .entries import ABSENT
 from .errors import CacheError
 from .outages import is_outage
-from .outcome import Outcome
+from .outcome import SharedResult
 from .overload_protection import wait_without_permit
 
 K = TypeVar("K")
@@ -46,7 +46,7 @@ async def map_concurrently(items: Iterable[K], find: Callable[[K], Awaitable[T]]
 
 
 @define(eq=False)
-class _Batch(Outcome[Mapping[object, object]]):
+class _Batch(SharedResult[Mapping[object, object]]):
     #: Set until the loader returns, so that a cancelled load isn't mistaken for absent values.
     error: Exception | None = field(factory=lambda: CacheError("the load was cancelled"))
     arguments: list[object] = field(factory=list)
@@ -60,13 +60,15 @@ class LoadBatcher:
         load: Callable[[list[object]], Awaitable[Mapping[object, object]]],
         is_down: Callable[[Exception], bool] = is_outage,
     ) -> None:
-        self._load = load
+        self._load_many = load
         self._is_outage = is_down
         self._open_batch: _Batch | None = None
         #: Arguments that are being looked up in the cache and may still join the batch.
         self._expected_arguments: set[object] = set()
 
-    async def find(self, argument: object, find: Callable[[object], Awaitable[T]]) -> T:
+    async def look_up_while_batch_waits(
+        self, argument: object, find: Callable[[object], Awaitable[T]]
+    ) -> T:
         """Call `find(argument)`, making the current batch wait in case the value must be loaded."""
         self._expected_arguments.add(argument)
         try:
@@ -88,7 +90,7 @@ class LoadBatcher:
         if error is None or isinstance(error, CacheError) or self._is_outage(error):
             return batch.get().get(argument, ABSENT)
         # Another argument in the batch may have caused the error, so retry this one alone.
-        found = await self._load([argument]) if len(batch.arguments) > 1 else batch.get()
+        found = await self._load_many([argument]) if len(batch.arguments) > 1 else batch.get()
         return found.get(argument, ABSENT)
 
     async def _run(self, batch: _Batch) -> None:
@@ -100,7 +102,7 @@ class LoadBatcher:
                         break
             finally:
                 self._open_batch = None
-            batch.succeed(await self._load(batch.arguments))
+            batch.succeed(await self._load_many(batch.arguments))
         except Exception as failure:
             batch.fail(failure)
         finally:
@@ -115,18 +117,18 @@ class RequestCoalescer(Generic[T]):
 
     def __init__(self, on_share: Callable[[], None]) -> None:
         """`on_share` is called for each caller that receives another caller's result."""
-        self._on_share = on_share
+        self._on_result_shared = on_share
         #: An outcome is only created once a second caller joins, which makes most hits cheaper.
-        self._pending: dict[bytes, Outcome[T] | None] = {}
+        self._pending: dict[bytes, SharedResult[T] | None] = {}
 
-    async def ask(self, key: bytes, function: Callable[[], Awaitable[T]]) -> T:
+    async def call_or_join(self, key: bytes, function: Callable[[], Awaitable[T]]) -> T:
         """Call the function, or share the result of a call that is about to start."""
         while key in self._pending:
-            shared = self._pending[key] or Outcome(error=_CALLER_CANCELLED)
+            shared = self._pending[key] or SharedResult(error=_CALLER_CANCELLED)
             self._pending[key] = shared
             await wait_without_permit(shared.done.wait)
             if shared.error is not _CALLER_CANCELLED:
-                self._on_share()
+                self._on_result_shared()
                 return shared.get()
         self._pending[key] = None
         try:
@@ -139,7 +141,9 @@ class RequestCoalescer(Generic[T]):
             return await function()
         return await self._call_and_share(joined, function)
 
-    async def _call_and_share(self, shared: Outcome[T], function: Callable[[], Awaitable[T]]) -> T:
+    async def _call_and_share(
+        self, shared: SharedResult[T], function: Callable[[], Awaitable[T]]
+    ) -> T:
         try:
             shared.succeed(await function())
         except Exception as failure:

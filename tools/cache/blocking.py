@@ -37,18 +37,18 @@ from ...node.platforms import forking
 from ...node.sources.declaring import SourceFunction
 from ...node.sources.durations import Duration
 from .batches import map_concurrently
+from .cache_state import CacheState
 from .callers import CallingThread, wrap_sync_function
-from .commit_hooks import Outbox, follow
+from .commit_hooks import OutboxFetcher, invalidate_on_model_commit
 from .entries import ABSENT
 from .errors import LOG, CacheError
 from .event_loops import RealClock, call_soon
 from .function import Cached, copy_function_metadata, reduce_by_name, shallow_copy
-from .open_cache import OpenCache
 from .policy import Stats
 from .rate_limits import RateLimitResult
 from .reads import LookupResult, record_in_span
 from .tracing import span_starter
-from .transactions import Transaction, after_commit, open_transactions
+from .transactions import Transaction, after_commit, connections_in_transaction
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -56,7 +56,7 @@ R = TypeVar("R")
 T = TypeVar("T")
 A = TypeVar("A", bound=Callable[[], Iterable[object]])
 W = TypeVar("W", bound=Callable[[Any], None])
-X = TypeVar("X", bound=Outbox)
+X = TypeVar("X", bound=OutboxFetcher)
 
 
 class AsyncCache(Protocol):
@@ -114,29 +114,33 @@ class _LoopHandles:
     """The entrances to a running event loop."""
 
     portal: anyio.from_thread.BlockingPortal
-    token: trio.lowlevel.TrioToken
-    calls: trio.Nursery
+    trio_token: trio.lowlevel.TrioToken
+    call_nursery: trio.Nursery
 
-    def start(self, caller: CallingThread, function: Callable[[], Awaitable[object]]) -> None:
+    def start_call_task(
+        self, caller: CallingThread, function: Callable[[], Awaitable[object]]
+    ) -> None:
         """Start the task for a call. This runs in the event loop."""
         try:
-            caller.task_context(self.token).run(self.calls.start_soon, caller.serve, function)
+            caller.task_context(self.trio_token).run(
+                self.call_nursery.start_soon, caller.run_call_in_loop, function
+            )
         except RuntimeError:
             # The loop is shutting down.
-            caller.finish()
+            caller.wake_caller()
 
     def stop(self) -> None:
         """Make the event loop shut down. This runs in the event loop."""
         # The loop may already be shutting down on its own.
         with suppress(RuntimeError):
-            self.calls.start_soon(self.portal.stop)
+            self.call_nursery.start_soon(self.portal.stop)
 
 
 class BackgroundLoop:
     """The background event loop that runs a cache's blocking calls."""
 
-    def __init__(self, opened: OpenCache) -> None:
-        self._open_cache = opened
+    def __init__(self, opened: CacheState) -> None:
+        self._cache_state = opened
         self._start_lock = threading.Lock()
         self._handles: _LoopHandles | None = None
         self._thread: threading.Thread | None = None
@@ -147,7 +151,7 @@ class BackgroundLoop:
         """Whether the event loop has been started."""
         return self._handles is not None
 
-    def running(self) -> _LoopHandles:
+    def ensure_running(self) -> _LoopHandles:
         """Return the entrances to the event loop, starting the loop if necessary."""
         running = self._handles
         if running is None:
@@ -162,15 +166,17 @@ class BackgroundLoop:
         transaction: Transaction | None = None,
     ) -> T:
         """Call an async function in the loop, and wait for its result."""
-        running, caller = self.running(), CallingThread(transaction)
-        start = functools.partial(running.start, caller, functools.partial(function, *args))
-        return cast("T", caller.call(running.token, start))
+        running, caller = self.ensure_running(), CallingThread(transaction)
+        start = functools.partial(
+            running.start_call_task, caller, functools.partial(function, *args)
+        )
+        return cast("T", caller.call(running.trio_token, start))
 
     def call_in_transaction(self, function: Callable[..., Awaitable[T]], *args: object) -> T:
         """Like `call`, but in a Django transaction, store loaded values only after the commit."""
-        if not (connections := open_transactions()):
+        if not (connections := connections_in_transaction()):
             return self.call(function, *args)
-        running, transaction = self.running(), Transaction()
+        running, transaction = self.ensure_running(), Transaction()
 
         def commit() -> None:
             # The commit has already succeeded, so closing the cache must not raise an error here.
@@ -181,8 +187,8 @@ class BackgroundLoop:
         try:
             return self.call(function, *args, transaction=transaction)
         finally:
-            if transaction.loads:
-                roll_back = functools.partial(call_soon, running.token, transaction.roll_back)
+            if transaction.loads_awaiting_commit:
+                roll_back = functools.partial(call_soon, running.trio_token, transaction.roll_back)
                 after_commit(connections, commit, roll_back)
 
     def _start(self) -> _LoopHandles:
@@ -194,7 +200,7 @@ class BackgroundLoop:
         async def serve() -> None:
             async with (
                 anyio.from_thread.BlockingPortal() as portal,
-                self._open_cache,
+                self._cache_state,
                 trio.open_nursery() as calls,
             ):
                 self._handles = _LoopHandles(portal, trio.lowlevel.current_trio_token(), calls)
@@ -227,7 +233,7 @@ class BackgroundLoop:
             running, thread = self._handles, self._thread
             if running is not None and thread is not None:
                 # The portal's own methods refuse to be called from the task of another event loop.
-                call_soon(running.token, running.stop)
+                call_soon(running.trio_token, running.stop)
                 thread.join()
 
     def discard_after_fork(self) -> None:
@@ -254,7 +260,7 @@ class BlockingCached(Generic[P, R]):
         self, loop: BackgroundLoop, cached: Cached[P, R], function: Callable[P, R]
     ) -> None:
         self._loop = loop
-        self._cached = cached
+        self._async_cached_function = cached
         self.__name__: str = cached.__name__
         self.__wrapped__: Callable[..., R] = function
         #: The commit hooks of uncommitted changes, by thread and key. They disappear when Django
@@ -272,24 +278,27 @@ class BlockingCached(Generic[P, R]):
     ) -> "BlockingCached[Q, R]": ...
     def __get__(self, instance: Any, owner: type = object) -> "BlockingCached[..., R]":
         """Bind a cached method to an instance."""
-        cached: Any = self._cached
+        cached: Any = self._async_cached_function
         bound: BlockingCached[..., R] = self
         if (method := cached.__get__(instance, owner)) is not cached:
             bound = shallow_copy(self)
-            bound._cached, bound.__wrapped__ = method, MethodType(self.__wrapped__, instance)
+            bound._async_cached_function, bound.__wrapped__ = (
+                method,
+                MethodType(self.__wrapped__, instance),
+            )
         return bound
 
     def __reduce__(self) -> str | tuple[object, ...]:
-        return reduce_by_name(self, self._cached._instance)
+        return reduce_by_name(self, self._async_cached_function._bound_instance_args)
 
     @property
     def __signature__(self) -> inspect.Signature:
         """The wrapped function's signature, which frameworks such as FastAPI inspect."""
-        return inspect.signature(self._cached, eval_str=True)
+        return inspect.signature(self._async_cached_function, eval_str=True)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Return the cached value for these arguments, loading it if necessary."""
-        if (copy := self._cached.local_copy(args, kwargs)) is not None and not (
+        if (copy := self._async_cached_function.local_copy(args, kwargs)) is not None and not (
             self._tracks_changes and self._is_changed_in_transaction(args, kwargs)
         ):
             value: R = copy.value
@@ -297,7 +306,7 @@ class BlockingCached(Generic[P, R]):
         return cast("R", self._get_or_load(args, kwargs).value)
 
     def _get_or_load(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> LookupResult:
-        cached = self._cached
+        cached = self._async_cached_function
         if self._is_changed_in_transaction(args, kwargs):
             found = self._loop.call_in_transaction(cached._load_without_cache, args, kwargs)
             return LookupResult(found.value, "loaded in a transaction")
@@ -305,7 +314,7 @@ class BlockingCached(Generic[P, R]):
             return LookupResult(copy.value, "local copy", is_hit=True)
         if (start_span := span_starter()) is None:
             return self._loop.call_in_transaction(cached._get_or_load, args, kwargs)
-        with start_span(f"cache {cached._template.text}") as span:
+        with start_span(f"cache {cached._key_template.text}") as span:
             return record_in_span(
                 span, self._loop.call_in_transaction(cached._get_or_load, args, kwargs)
             )
@@ -316,13 +325,13 @@ class BlockingCached(Generic[P, R]):
         """Return whether this thread's transaction has changed the value for these arguments."""
         if not self._uncommitted_changes:
             return False
-        key = self._cached._make_call(args, kwargs).key.decode()
+        key = self._async_cached_function._make_call(args, kwargs).key.decode()
         return (threading.get_ident(), key) in self._uncommitted_changes and bool(
-            open_transactions()
+            connections_in_transaction()
         )
 
     def _record_change(self, argument: object, hook: Callable[[], object]) -> None:
-        key = self._cached._make_call((argument,), {}).key.decode()
+        key = self._async_cached_function._make_call((argument,), {}).key.decode()
         self._tracks_changes = True
         # An earlier hook outlives a later one, which a savepoint may discard.
         self._uncommitted_changes.setdefault((threading.get_ident(), key), hook)
@@ -330,22 +339,24 @@ class BlockingCached(Generic[P, R]):
     @property
     def stats(self) -> Stats:
         """Hit and load statistics for this function in the current process."""
-        return self._cached.stats
+        return self._async_cached_function.stats
 
     def explain(self, *args: P.args, **kwargs: P.kwargs) -> tuple[R, str]:
         """Return the value and a description of where it came from."""
         found = self._get_or_load(args, kwargs)
-        return cast("R", found.value), found.how
+        return cast("R", found.value), found.origin_description
 
     def get_many(self, keys: Iterable[object]) -> dict[object, R]:
         """Return a dict of the values for several arguments of a one-argument function."""
         requested = list(dict.fromkeys(keys))
         unchanged = [key for key in requested if not self._is_changed_in_transaction((key,), {})]
-        if self._cached._loader.load_many is not None:
-            found = self._loop.call_in_transaction(self._cached.get_many, unchanged)
+        if self._async_cached_function._loader.load_many is not None:
+            found = self._loop.call_in_transaction(self._async_cached_function.get_many, unchanged)
         else:
             # One thread can only run one loader at a time, and a loader may need a later key.
-            hits = self._loop.call(map_concurrently, unchanged, self._cached._get_if_cached)
+            hits = self._loop.call(
+                map_concurrently, unchanged, self._async_cached_function._get_if_cached
+            )
             found = {key: cast("R", hit.value) for key, hit in hits.items() if hit is not None}
         load = cast("Callable[[object], R]", self)
         return {key: found[key] if key in found else load(key) for key in requested}
@@ -358,28 +369,28 @@ class BlockingCached(Generic[P, R]):
 
     def key(self, *args: P.args, **kwargs: P.kwargs) -> str:
         """Return the cache key for these arguments."""
-        return self._cached.key(*args, **kwargs)
+        return self._async_cached_function.key(*args, **kwargs)
 
     def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> None:
         """Invalidate the value in all processes. Call this after committing the change."""
-        self._call(functools.partial(self._cached.invalidate, *args, **kwargs))
+        self._call(functools.partial(self._async_cached_function.invalidate, *args, **kwargs))
 
     def invalidate_all(self) -> None:
         """Invalidate the values for all arguments; see `Cached.invalidate_all`."""
-        self._call(self._cached.invalidate_all)
+        self._call(self._async_cached_function.invalidate_all)
 
     def load_many(
         self, function: Callable[[list[object]], Mapping[object, R]]
     ) -> Callable[[list[object]], Mapping[object, R]]:
         """Register a function that loads several missing values in one call (a decorator)."""
-        self._cached.load_many(wrap_sync_function(function, is_awaited=False))
+        self._async_cached_function.load_many(wrap_sync_function(function, is_awaited=False))
         return function
 
     def valid_ids(self, *, every: Duration = "1h") -> Callable[[A], A]:
         """Register a function that lists all valid IDs (a decorator); see `Cached.valid_ids`."""
 
         def decorate(function: A) -> A:
-            self._cached.valid_ids(every=every)(wrap_sync_function(function))
+            self._async_cached_function.valid_ids(every=every)(wrap_sync_function(function))
             return function
 
         return decorate
@@ -388,7 +399,7 @@ class BlockingCached(Generic[P, R]):
         """Register the function that `set` writes with (a decorator); see `Cached.writer`."""
 
         def decorate(function: W) -> W:
-            self._cached.writer(**options)(wrap_sync_function(function))
+            self._async_cached_function.writer(**options)(wrap_sync_function(function))
             return function
 
         return decorate
@@ -397,15 +408,15 @@ class BlockingCached(Generic[P, R]):
         self, model: type[Any], id_of: Callable[[Any], object] = attrgetter("id")
     ) -> None:
         """Invalidate a value after each SQLAlchemy or Django commit that changes its row."""
-        follow(model, self.invalidate, id_of, self._record_change)
+        invalidate_on_model_commit(model, self.invalidate, id_of, self._record_change)
 
     def set(self, argument: object, value: R) -> None:
         """Store a new value for all processes; see `Cached.set`."""
-        cached = self._cached
+        cached = self._async_cached_function
         if (
             cached._write_function is None
             or cached._write_behind is not None
-            or not (connections := open_transactions())
+            or not (connections := connections_in_transaction())
         ):
             self._call(functools.partial(cached.set, argument, value))
             return
@@ -425,7 +436,7 @@ class BlockingCached(Generic[P, R]):
 
     def flush(self) -> None:
         """Write all pending write-behind changes to the database."""
-        self._call(self._cached.flush)
+        self._call(self._async_cached_function.flush)
 
     def _call(self, function: Callable[[], Awaitable[T]]) -> T:
         return self._loop.call(function)
@@ -513,7 +524,7 @@ class BlockingCache:
         Threads can't be cancelled, so if the lock is lost, LockLostError is only raised when the
         block exits.
         """
-        portal = self._loop.running().portal
+        portal = self._loop.ensure_running().portal
         return portal.wrap_async_context_manager(self._cache.lock(name, **options))
 
     def counter(self, name: str, **options: Any) -> BlockingProxy:

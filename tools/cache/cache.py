@@ -17,31 +17,31 @@ import anyio.to_thread
 from ...node.sources.declaring import SourceFunction
 from ...node.sources.durations import Duration, duration_to_ms
 from .blocking import BackgroundLoop, BlockingCache, BlockingCached
+from .cache_state import CacheState
 from .callers import wrap_sync_function
-from .commit_hooks import Outbox, OutboxReader
+from .commit_hooks import OutboxFetcher, OutboxReader
 from .function import Cached
 from .keys import escape_glob
 from .leaderboards import Counter, Leaderboard
-from .leases import Leases
+from .leases import LeaseCommandBuilder
 from .locks import hold_lock
-from .open_cache import OpenCache
 from .outages import ExceptionFilter
 from .plain_values import read_value, write_value
-from .policy import Stats, Tuning, make_policy, metrics_text, require_ttl
+from .policy import AdvancedCacheOptions, Stats, make_policy, metrics_text, require_ttl
 from .rate_limits import Algorithm, RateLimit
 from .servers import parse_url
-from .source_reader import reader
+from .source_reader import make_source_reader
 from .store import StoreOptions
 from .tracking import LocalCopies
 from .values import Codec
 
 P = ParamSpec("P")
 R = TypeVar("R")
-Changes = TypeVar("Changes", bound=Outbox)
+Changes = TypeVar("Changes", bound=OutboxFetcher)
 _DEFAULT_TTL: Final = "5m"
 
 
-class Decorator(Protocol):
+class CachingDecorator(Protocol):
     """The decorator that `Cache.of` returns."""
 
     @overload
@@ -78,7 +78,7 @@ class Cache:
         read_quorum: int = 1,
         write_quorum: int = 1,
         timeout: Duration = "2s",
-        leases: Leases | None = None,
+        leases: LeaseCommandBuilder | None = None,
         enabled: bool = True,
     ) -> None:
         """Configure the cache. Connections are opened when they are first needed.
@@ -114,8 +114,8 @@ class Cache:
         #: The name of the function that uses each pattern of keys.
         self._function_names_by_pattern: dict[str, str] = {}
         #: The most recent closure or bound method that uses each default key.
-        self._closures: dict[str, Any] = {}
-        self._open_cache = OpenCache(
+        self._closures_by_default_key: dict[str, Any] = {}
+        self._cache_state = CacheState(
             StoreOptions(
                 weights or {urls: 1.0},
                 duration_to_ms(timeout) / 1000,
@@ -127,14 +127,14 @@ class Cache:
         )
         self.enabled = enabled
         #: Synchronous functions have their own connections and background tasks.
-        self._sync_open_cache = OpenCache(self._open_cache.options)
-        self._loop = BackgroundLoop(self._sync_open_cache)
+        self._blocking_cache_state = CacheState(self._cache_state.options)
+        self._loop = BackgroundLoop(self._blocking_cache_state)
 
     @cached_property
     def blocking(self) -> BlockingCache:
         """The synchronous versions of the async methods, such as `cache.blocking.get("key")`."""
         own = copy(self)
-        own._open_cache = self._sync_open_cache
+        own._cache_state = self._blocking_cache_state
         return BlockingCache(own, self._loop)
 
     @property
@@ -144,11 +144,11 @@ class Cache:
         Every call then runs its function, and `get` finds nothing. Invalidations and `set` still
         reach the servers, since other processes may be using them.
         """
-        return self._open_cache.options.shared.is_enabled
+        return self._cache_state.options.shared_state.is_cache_enabled
 
     @enabled.setter
     def enabled(self, value: bool) -> None:
-        self._open_cache.options.shared.is_enabled = value
+        self._cache_state.options.shared_state.is_cache_enabled = value
 
     def __enter__(self) -> "Cache":
         return self
@@ -159,10 +159,10 @@ class Cache:
     def close(self) -> None:
         """Flush and close the connections of synchronous calls. The next call reopens them."""
         self._loop.stop()
-        self._open_cache.options.shared.discard_memory_server()
+        self._cache_state.options.shared_state.discard_memory_server()
 
     async def __aenter__(self) -> "Cache":
-        await self._open_cache.__aenter__()
+        await self._cache_state.__aenter__()
         return self
 
     async def __aexit__(
@@ -172,12 +172,12 @@ class Cache:
         traceback: TracebackType | None,
     ) -> None:
         try:
-            await self._open_cache.__aexit__(kind, error, traceback)
+            await self._cache_state.__aexit__(kind, error, traceback)
         finally:
             if self._loop.is_running:
                 with anyio.CancelScope(shield=True):
                     await anyio.to_thread.run_sync(self._loop.stop)
-            self._open_cache.options.shared.discard_memory_server()
+            self._cache_state.options.shared_state.discard_memory_server()
 
     @overload
     def of(  # type: ignore[overload-overlap]
@@ -195,8 +195,8 @@ class Cache:
         tags: Sequence[str] = (),
         local_ttl: Duration | None = None,
         absent_if: ExceptionFilter = (),
-        **tuning: Unpack[Tuning],
-    ) -> Decorator: ...
+        **tuning: Unpack[AdvancedCacheOptions],
+    ) -> CachingDecorator: ...
     def of(
         self,
         key: str | Callable[..., object] | None = None,
@@ -206,7 +206,7 @@ class Cache:
         tags: Sequence[str] = (),
         local_ttl: Duration | None = None,
         absent_if: ExceptionFilter = (),
-        **tuning: Unpack[Tuning],
+        **tuning: Unpack[AdvancedCacheOptions],
     ) -> Any:
         """Cache the results of a function or method, either `def` or `async def` (a decorator).
 
@@ -221,11 +221,11 @@ class Cache:
         local_ttl: also cache values in this process, for at most this long. A local copy is
             dropped when the server reports that its key has changed.
         absent_if: exceptions to treat as `ABSENT`: a class, a tuple of classes, or a predicate.
-        tuning: timeouts, limits and serialization; see `Tuning`.
+        tuning: timeouts, limits and serialization; see `AdvancedCacheOptions`.
         """
         policy = make_policy(ttl, stale, absent_if, tuning, copies_only_hot=local_ttl is None)
         age = tuning.get("hot_key_ttl") if local_ttl is None else local_ttl
-        if age is not None and self._open_cache.options.reads > 1:
+        if age is not None and self._cache_state.options.read_quorum > 1:
             raise ValueError(
                 "`local_ttl` and `hot_key_ttl` can't be combined with `read_quorum`, because "
                 "local copies only track the primary"
@@ -237,36 +237,45 @@ class Cache:
             codec = Codec(function, tuning.get("encode"), tuning.get("decode"))
             template = None if callable(key) else key
             if _is_async(function):
-                cached = Cached(self._open_cache, function, template, policy, codec, tags, copies)
-                return self._register(cached, function, template)
+                cached = Cached(self._cache_state, function, template, policy, codec, tags, copies)
+                return self._register_cached_function(cached, function, template)
             # Don't wait for the loader on shutdown: it may call another cached function, which
             # would in turn wait for the loop to stop.
             load = wrap_sync_function(function, is_awaited=False)
-            cached = Cached(self._sync_open_cache, load, template, policy, codec, tags, copies)
-            return BlockingCached(self._loop, self._register(cached, function, template), function)
+            cached = Cached(self._blocking_cache_state, load, template, policy, codec, tags, copies)
+            return BlockingCached(
+                self._loop, self._register_cached_function(cached, function, template), function
+            )
 
         return decorate(key) if callable(key) else decorate
 
-    def _register(self, cached: Cached[P, R], function: Any, key: str | None) -> Cached[P, R]:
+    def _register_cached_function(
+        self, cached: Cached[P, R], function: Any, key: str | None
+    ) -> Cached[P, R]:
         """Reject a second function with the same keys. A function may be defined again."""
-        template = cached._template
+        template = cached._key_template
         name = getattr(function, "__qualname__", type(function).__qualname__)
         name = f"{getattr(function, '__module__', '')}.{name}"
-        if (owner := self._function_names_by_pattern.setdefault(template.pattern, name)) != name:
+        if (
+            owner := self._function_names_by_pattern.setdefault(template.glob_pattern, name)
+        ) != name:
             raise ValueError(
                 f"{name} would share the keys {template.text!r} with {owner}: give it another key, "
                 "or omit the key"
             )
         inner = function if inspect.ismethod(function) else inspect.unwrap(function)
         if key is None and (inspect.ismethod(inner) or getattr(inner, "__closure__", None)):
-            before, code = self._closures.get(name, inner), getattr(inner, "__code__", None)
+            before, code = (
+                self._closures_by_default_key.get(name, inner),
+                getattr(inner, "__code__", None),
+            )
             # A notebook cell that runs again compiles new code, whereas a factory reuses it.
             if before != inner and getattr(before, "__code__", None) is code:
                 raise ValueError(
                     f"several closures or bound methods named {name} would share their values: "
                     'give each of them its own key, as in `cache.of(f"{name}:{{id}}")`'
                 )
-            self._closures[name] = inner
+            self._closures_by_default_key[name] = inner
         self._stats[template.text] = cached.stats
         return cached
 
@@ -276,23 +285,23 @@ class Cache:
         type: the type to decode the value as, such as `list[User]`. By default, models are returned
             as dicts. A value of another type counts as missing.
         """
-        return await read_value(self._open_cache, key, default, type) if self.enabled else default
+        return await read_value(self._cache_state, key, default, type) if self.enabled else default
 
     async def set(self, key: str, value: object, *, ttl: Duration = _DEFAULT_TTL) -> None:
         """Store a value: built-in types, dataclasses, Pydantic models, or collections of them."""
-        await write_value(self._open_cache, key, value, duration_to_ms(require_ttl(ttl)))
+        await write_value(self._cache_state, key, value, duration_to_ms(require_ttl(ttl)))
 
     async def invalidate(self, key: str) -> None:
         """Delete a key in all processes."""
-        await self._open_cache.store.invalidate(self._open_cache.options.key(key))
+        await self._cache_state.store.invalidate(self._cache_state.options.key(key))
 
     async def clear(self) -> None:
         """Invalidate all cached values whose keys start with the cache's prefix.
 
         Locks, counters, pending writes and the keys of other libraries are left alone.
         """
-        await self._open_cache.store.invalidate_matching(
-            "", escape_glob(self._open_cache.options.prefix) + "*"
+        await self._cache_state.store.invalidate_matching(
+            "", escape_glob(self._cache_state.options.prefix) + "*"
         )
 
     def reader(
@@ -304,7 +313,7 @@ class Cache:
         the source's keys, so the value is loaded on the server side, for all clients. If the nodes
         don't respond, the source function runs in this process instead.
         """
-        return reader(self._open_cache, source)
+        return make_source_reader(self._cache_state, source)
 
     def metrics(self) -> str:
         """Return this process's cache statistics in the Prometheus text format."""
@@ -312,7 +321,7 @@ class Cache:
 
     async def invalidate_tag(self, tag: str) -> None:
         """Invalidate all values with the given tag. Call this after committing the change."""
-        await self._open_cache.store.invalidate_tag(tag)
+        await self._cache_state.store.invalidate_tag(tag)
 
     def outbox(self, *, every: Duration = "1s") -> Callable[[Changes], Changes]:
         """Register a function that reads invalidations from an outbox table (a decorator).
@@ -324,12 +333,12 @@ class Cache:
 
         def decorate(function: Changes) -> Changes:
             if _is_async(function):
-                self._open_cache.serve(
-                    OutboxReader(self._open_cache, duration_to_ms(every), function)
+                self._cache_state.register_service(
+                    OutboxReader(self._cache_state, duration_to_ms(every), function)
                 )
             else:
-                for opened in {self._open_cache, self._sync_open_cache}:
-                    opened.serve(
+                for opened in {self._cache_state, self._blocking_cache_state}:
+                    opened.register_service(
                         OutboxReader(opened, duration_to_ms(every), wrap_sync_function(function))
                     )
             return function
@@ -356,7 +365,7 @@ class Cache:
         that it survives a failover.
         """
         timeout_ms = None if wait is None else duration_to_ms(wait)
-        return hold_lock(self._open_cache, name, duration_to_ms(lease), timeout_ms, replicas)
+        return hold_lock(self._cache_state, name, duration_to_ms(lease), timeout_ms, replicas)
 
     def counter(self, name: str, *, parts: int = 1) -> Counter:
         """Return a shared counter: `await views.add("page 7")`, `await views.get("page 7")`.
@@ -364,7 +373,7 @@ class Cache:
         If a counter is updated so often that its node becomes a bottleneck, use `parts` to split it
         across several keys.
         """
-        return Counter(self._open_cache, name, parts)
+        return Counter(self._cache_state, name, parts)
 
     def leaderboard(self, name: str, *, reset_every: Duration | None = None) -> Leaderboard:
         """Return a leaderboard: `await chess.add("ann", 3)`, `await chess.top(10)`.
@@ -372,7 +381,7 @@ class Cache:
         reset_every: start a new leaderboard each period, such as "1d" or "1w" (on Mondays, UTC).
         """
         return Leaderboard(
-            self._open_cache, name, None if reset_every is None else duration_to_ms(reset_every)
+            self._cache_state, name, None if reset_every is None else duration_to_ms(reset_every)
         )
 
     def rate_limit(
@@ -386,4 +395,4 @@ class Cache:
         burst: the number of requests that the "smooth" algorithm allows in a burst. Defaults to
             the limit for the whole period.
         """
-        return RateLimit(self._open_cache, name, rate, algorithm, burst)
+        return RateLimit(self._cache_state, name, rate, algorithm, burst)

@@ -22,20 +22,20 @@ from trio.lowlevel import TrioToken
 
 from .errors import CacheError
 from .event_loops import EventLoop, call_soon, current_loop
-from .outcome import Outcome
+from .outcome import SharedResult
 from .transactions import Transaction
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 #: In a thread that runs a job: the loop and context of the task that is waiting for the job.
-_OUTER_TASK_CONTEXT: Final = ContextVar[tuple[EventLoop, Context] | None](
+_WAITING_TASK_CONTEXT: Final = ContextVar[tuple[EventLoop, Context] | None](
     "clustrio_outer", default=None
 )
 
 
 @define(eq=False)
-class _Job(Outcome[object]):
+class _Job(SharedResult[object]):
     """A function to run outside of the event loop."""
 
     error: Exception | None = field(factory=lambda: CacheError("the loader was interrupted"))
@@ -44,13 +44,13 @@ class _Job(Outcome[object]):
     _context: Context = field(factory=copy_context)
 
     def run(self) -> None:
-        before = _OUTER_TASK_CONTEXT.set((self._loop, self._context))
+        before = _WAITING_TASK_CONTEXT.set((self._loop, self._context))
         try:
             self.succeed(self.function())
         except Exception as failure:
             self.fail(failure)
         finally:
-            _OUTER_TASK_CONTEXT.reset(before)
+            _WAITING_TASK_CONTEXT.reset(before)
             call_soon(self._loop, self.done.set)
 
     def run_in_worker(self) -> None:
@@ -69,7 +69,7 @@ class CallingThread:
         self.context = copy_context()
         self.is_waiting = True
         #: The call's timeouts. They don't apply once the thread runs the loader itself.
-        self.timeouts: list[anyio.CancelScope] = []
+        self.timeout_scopes: list[anyio.CancelScope] = []
         #: None marks the end of the call.
         self._jobs = SimpleQueue[_Job | None]()
         #: The unfinished jobs, including one that the thread has taken from the queue.
@@ -82,10 +82,10 @@ class CallingThread:
 
         A nested call continues the context of the outer load, which holds its permit and key.
         """
-        outer = self.context.get(_OUTER_TASK_CONTEXT)
+        outer = self.context.get(_WAITING_TASK_CONTEXT)
         return outer[1].copy() if outer is not None and outer[0] is loop else Context()
 
-    async def serve(self, function: Callable[[], Awaitable[object]]) -> None:
+    async def run_call_in_loop(self, function: Callable[[], Awaitable[object]]) -> None:
         """Perform the call in the event loop."""
         _CURRENT_CALLER.set(self)
         try:
@@ -93,17 +93,17 @@ class CallingThread:
         except Exception as failure:
             self._error = failure
         finally:
-            self.finish()
+            self.wake_caller()
 
-    def finish(self) -> None:
+    def wake_caller(self) -> None:
         """Wake the thread. Later jobs run in worker threads."""
         self.is_waiting = False
         self._jobs.put(None)
 
     def submit_job(self, job: _Job) -> None:
         """Ask the thread to run a job."""
-        while self.timeouts:
-            self.timeouts.pop().deadline = math.inf
+        while self.timeout_scopes:
+            self.timeout_scopes.pop().deadline = math.inf
         self._unfinished_jobs.add(job)
         self._jobs.put(job)
 
@@ -117,7 +117,7 @@ class CallingThread:
             try:
                 loop.run_sync_soon(start)
             except RunFinishedError:
-                self.finish()
+                self.wake_caller()
             while (job := self._jobs.get()) is not None:
                 job.run()
         except BaseException:

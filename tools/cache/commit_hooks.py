@@ -10,18 +10,18 @@ from typing import Any, Final
 
 from attrs import frozen
 
+from .cache_state import CacheState
 from .errors import LOG
 from .locks import run_once_per_interval
-from .open_cache import OpenCache
 from .store import TAG_PREFIX
 
 #: The key in SQLAlchemy's `Session.info` for the invalidations to run after the commit.
 _PENDING_INVALIDATIONS_KEY: Final = "clustrio.cache"
 #: A function that deletes the rows with the given IDs and returns the next rows as {ID: key}.
-Outbox = Callable[[Sequence[int]], Any]
+OutboxFetcher = Callable[[Sequence[int]], Any]
 
 
-def follow(
+def invalidate_on_model_commit(
     model: Any,
     invalidate: Callable[[Any], object],
     id_of: Callable[[Any], object],
@@ -102,21 +102,24 @@ def _on_rollback(session: Any) -> None:
 class OutboxReader:
     """Invalidates the keys that other programs insert into an outbox table."""
 
-    open_cache: OpenCache
+    cache_state: CacheState
     interval_ms: int
-    take: Outbox
+    delete_and_fetch_rows: OutboxFetcher
 
     async def run(self) -> None:
         """Poll for new rows while the cache is open."""
         await run_once_per_interval(
-            self.open_cache, f"outbox {self.take.__name__}", self.interval_ms, self.flush
+            self.cache_state,
+            f"outbox {self.delete_and_fetch_rows.__name__}",
+            self.interval_ms,
+            self.flush,
         )
 
     async def flush(self) -> None:
         """Invalidate all keys that are currently in the table."""
-        rows: Mapping[int, str] = await self.take([])
+        rows: Mapping[int, str] = await self.delete_and_fetch_rows([])
         while rows:
-            store, options = self.open_cache.store, self.open_cache.options
+            store, options = self.cache_state.store, self.cache_state.options
             for name in set(rows.values()):
                 if name.startswith(TAG_PREFIX):
                     await store.invalidate_tag(name.removeprefix(TAG_PREFIX))
@@ -125,4 +128,4 @@ class OutboxReader:
                     await store.invalidate(options.key(name))
                     if options.prefix and name.startswith(options.prefix):
                         await store.invalidate(name.encode())
-            rows = await self.take([*rows])
+            rows = await self.delete_and_fetch_rows([*rows])

@@ -17,7 +17,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from .django_lock import DjangoLock
 from .errors import LOG, UnavailableError
 from .keys import escape_glob
-from .object_store import DEFAULT_TIMEOUT_S, namespace, shared
+from .object_store import DEFAULT_TIMEOUT_S, key_namespace, shared_object_store
 
 T = TypeVar("T")
 _SUPPORTED_OPTIONS: Final = ("IGNORE_EXCEPTIONS", "PASSWORD", "SOCKET_TIMEOUT")
@@ -41,9 +41,9 @@ class DjangoCache(BaseCache):  # type: ignore[misc]
         global_default = getattr(settings, "DJANGO_REDIS_IGNORE_EXCEPTIONS", False)
         self._ignores_outages = bool(options.get("IGNORE_EXCEPTIONS", global_default))
         urls = location.split(",") if isinstance(location, str) else location
-        self._object_store = shared(
+        self._object_store = shared_object_store(
             tuple(_with_password(url, options.get("PASSWORD")) for url in urls),
-            namespace("django", str(self.key_prefix)),
+            key_namespace("django", str(self.key_prefix)),
             settings.SECRET_KEY,
             tuple(settings.SECRET_KEY_FALLBACKS),
             options.get("SOCKET_TIMEOUT") or DEFAULT_TIMEOUT_S,
@@ -118,7 +118,7 @@ class DjangoCache(BaseCache):  # type: ignore[misc]
         """Increment an integer value. Raise ValueError if the key doesn't exist."""
 
         def add() -> int:
-            found = self._object_store.add(self._full_key(key, version), delta)
+            found = self._object_store.increment(self._full_key(key, version), delta)
             if found is None:
                 raise ValueError(f"Key '{key}' not found")
             return found
@@ -139,7 +139,7 @@ class DjangoCache(BaseCache):  # type: ignore[misc]
         """Return the remaining seconds: 0 if the key doesn't exist, None if it never expires."""
         missing = cast("int | None", 0)
         ttl_ms = self._call_with_fallback(
-            missing, self._object_store.left_ms, self._full_key(key, version)
+            missing, self._object_store.remaining_ttl_ms, self._full_key(key, version)
         )
         return None if ttl_ms is None else round(ttl_ms / 1000)
 

@@ -15,7 +15,7 @@ from .errors import OutcomeUnknownError
 from .object_store import ObjectStore
 
 #: All tokens have the same number of digits, so none is a prefix of another.
-_TOKEN_MIN: Final = 10**37
+_TOKEN_VALUE_MIN: Final = 10**37
 
 
 class DjangoLock:
@@ -39,7 +39,7 @@ class DjangoLock:
         self.blocking = blocking
         self.blocking_timeout = blocking_timeout
         #: Holds the token. A thread whose lock has expired must not release that of the next one.
-        self._local = threading.local() if thread_local else SimpleNamespace()
+        self._token_storage = threading.local() if thread_local else SimpleNamespace()
 
     def __enter__(self) -> Self:
         if not self.acquire():
@@ -55,12 +55,12 @@ class DjangoLock:
         if not (self.blocking if blocking is None else blocking):
             timeout_s = 0
         deadline = monotonic() + (math.inf if timeout_s is None else timeout_s)
-        token = _TOKEN_MIN + secrets.randbelow(_TOKEN_MIN)
+        token = _TOKEN_VALUE_MIN + secrets.randbelow(_TOKEN_VALUE_MIN)
         while not self._try_acquire(token):
             if monotonic() + self.sleep > deadline:
                 return False
             time.sleep(self.sleep)
-        self._local.token = token
+        self._token_storage.token = token
         return True
 
     def _try_acquire(self, token: int) -> bool:
@@ -78,13 +78,13 @@ class DjangoLock:
         try:
             self._run_if_owned("DEL")
         finally:
-            self._local.token = None
+            self._token_storage.token = None
 
     def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
         """Add to the time after which the lock expires, or replace that time."""
         if not self.timeout:
             raise _redis_error(LockError, f"the lock {self.name!r} has no timeout to extend")
-        ttl_ms = 0 if replace_ttl else self._object_store.left_ms(self.name) or 0
+        ttl_ms = 0 if replace_ttl else self._object_store.remaining_ttl_ms(self.name) or 0
         self._run_if_owned("PEXPIRE", ttl_ms + round(additional_time * 1000))
         return True
 
@@ -98,13 +98,13 @@ class DjangoLock:
 
     def owned(self) -> bool:
         """Return whether the caller holds the lock."""
-        token = getattr(self._local, "token", None)
+        token = getattr(self._token_storage, "token", None)
         return token is not None and self._object_store.get(self.name) == token
 
     def _run_if_owned(self, command: str, *arguments: int) -> None:
-        if (token := getattr(self._local, "token", None)) is None:
+        if (token := getattr(self._token_storage, "token", None)) is None:
             raise _redis_error(LockError, f"the lock {self.name!r} has not been acquired")
-        if not self._object_store.change_if(self.name, token, command, *arguments):
+        if not self._object_store.run_if_holds_token(self.name, token, command, *arguments):
             raise _redis_error(LockNotOwnedError, f"the lock {self.name!r} has expired")
 
 

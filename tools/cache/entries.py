@@ -20,18 +20,18 @@ from attrs import frozen
 MAGIC: Final = b"\xc1C1"
 _HEADER: Final = struct.Struct(">3sc12sQ")
 #: The length of the magic bytes, kind and token, which together identify a write.
-IDENTITY_BYTES: Final = 16
-TOKEN_BYTES: Final = 12
+WRITE_ID_BYTES: Final = 16
+WRITE_TOKEN_BYTES: Final = 12
 _NO_LEASE: Final = 2**64 - 1
 #: The MessagePack extension type for compressed values, and the first bytes of all extensions.
 _COMPRESSED_EXT_TYPE: Final = 90
 _MSGPACK_EXT_MARKERS: Final = frozenset(b"\xc7\xc8\xc9\xd4\xd5\xd6\xd7\xd8")
 #: The maximum size of a string on the server.
 _PAYLOAD_BYTES_MAX: Final = 512 * 1024 * 1024
-#: A compressed value may expand to this many times its size, or to `_ALWAYS_ALLOWED_BYTES`.
+#: A compressed value may expand to this many times its size, or to `_DECOMPRESSED_LIMIT_MIN_BYTES`.
 #: Otherwise, anybody who can write a small key could exhaust the memory of all its readers.
-_EXPANSION_RATIO_MAX: Final = 16
-_ALWAYS_ALLOWED_BYTES: Final = 128 * 1024
+_DECOMPRESSION_RATIO_MAX: Final = 16
+_DECOMPRESSED_LIMIT_MIN_BYTES: Final = 128 * 1024
 #: The TTL to assume for a key without an expiration, for which PTTL returns -1.
 _NO_EXPIRY_TTL_MS: Final = 2**53
 
@@ -68,7 +68,7 @@ class EntryBody(msgspec.Struct, array_like=True):
 
     ttl_ms: int = 0
     stale_ms: int = 0
-    load_ms: int = 0
+    load_duration_ms: int = 0
     tags: dict[str, bytes] = {}
     payload: msgspec.Raw = msgspec.Raw(b"\xc0")
 
@@ -83,7 +83,7 @@ class Entry:
 
     kind: EntryKind
     #: Scripts compare this with the stored header before they modify the key.
-    identity: bytes
+    write_id: bytes
     #: The key's remaining TTL.
     remaining_ttl_ms: int
     is_leased: bool
@@ -92,12 +92,12 @@ class Entry:
     is_hot: bool = False
 
     @property
-    def token(self) -> bytes:
+    def write_token(self) -> bytes:
         """The random part of the identity."""
-        return self.identity[-TOKEN_BYTES:]
+        return self.write_id[-WRITE_TOKEN_BYTES:]
 
     @property
-    def fresh_ms(self) -> int:
+    def remaining_fresh_ms(self) -> int:
         """How long the value remains fresh; negative if it is stale."""
         return self.remaining_ttl_ms - self.body.stale_ms
 
@@ -113,15 +113,18 @@ class Entry:
         This is the XFetch algorithm. The probability rises as expiration approaches and with the
         load time, so that one of many readers is likely to start the refresh in time.
         """
-        return self.fresh_ms <= -math.log(random_value) * eagerness * self.body.load_ms
+        return (
+            self.remaining_fresh_ms
+            <= -math.log(random_value) * eagerness * self.body.load_duration_ms
+        )
 
 
 def compress_payload(payload: bytes) -> bytes:
     """Compress a payload. `decompress_untrusted` accepts it with or without compression."""
     data = zlib.compress(payload, 1)
-    if len(payload) > _ALWAYS_ALLOWED_BYTES:
+    if len(payload) > _DECOMPRESSED_LIMIT_MIN_BYTES:
         # Pad data that compresses too well, or readers would reject it. zlib ignores the padding.
-        data = data.ljust(len(payload) // _EXPANSION_RATIO_MAX + 1, b"\0")
+        data = data.ljust(len(payload) // _DECOMPRESSION_RATIO_MAX + 1, b"\0")
     return msgspec.msgpack.encode(msgspec.msgpack.Ext(_COMPRESSED_EXT_TYPE, data))
 
 
@@ -135,7 +138,9 @@ def decompress_untrusted(
     if not isinstance(found, msgspec.msgpack.Ext) or found.code != _COMPRESSED_EXT_TYPE:
         return payload
     stream = zlib.decompressobj()
-    allowed_bytes = max(_ALWAYS_ALLOWED_BYTES, _EXPANSION_RATIO_MAX * memoryview(found.data).nbytes)
+    allowed_bytes = max(
+        _DECOMPRESSED_LIMIT_MIN_BYTES, _DECOMPRESSION_RATIO_MAX * memoryview(found.data).nbytes
+    )
     try:
         data = stream.decompress(found.data, min(bytes_max, allowed_bytes))
     except zlib.error as failure:
@@ -180,4 +185,4 @@ def parse_entry_untrusted(
         raise ValueError("the entry is nested too deeply") from None
     left = _NO_EXPIRY_TTL_MS if remaining_ttl_ms < 0 else remaining_ttl_ms
     is_leased = is_leased or left > until or kind == EntryKind.LOADING.value
-    return Entry(EntryKind(kind), data[:IDENTITY_BYTES], left, is_leased, body, is_hot)
+    return Entry(EntryKind(kind), data[:WRITE_ID_BYTES], left, is_leased, body, is_hot)

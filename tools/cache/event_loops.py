@@ -31,19 +31,19 @@ class DeferredTaskSpawner:
 
     def __init__(self) -> None:
         self._group: TaskSpawner | None = None
-        self._waiting: list[tuple[Context, TaskFunction, tuple[object, ...]]] = []
+        self._deferred_tasks: list[tuple[Context, TaskFunction, tuple[object, ...]]] = []
 
     def start_soon(self, function: TaskFunction, /, *args: Any) -> None:
         """Start a task, as soon as there is a task group."""
         if self._group is None:
-            self._waiting.append((copy_context(), function, args))
+            self._deferred_tasks.append((copy_context(), function, args))
         else:
             self._group.start_soon(function, *args)
 
     def attach(self, group: TaskSpawner) -> None:
         """Run all tasks in `group`."""
         self._group = group
-        waiting, self._waiting = self._waiting, []
+        waiting, self._deferred_tasks = self._deferred_tasks, []
         for context, function, args in waiting:
             context.run(group.start_soon, function, *args)
 

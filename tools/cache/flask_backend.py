@@ -4,7 +4,7 @@ from typing import Any
 
 from flask_caching.backends.base import BaseCache
 
-from .object_store import ObjectStore, namespace, shared
+from .object_store import ObjectStore, key_namespace, shared_object_store
 
 
 class FlaskCache(BaseCache):
@@ -20,9 +20,9 @@ class FlaskCache(BaseCache):
     ) -> "FlaskCache":
         """Create the backend from the application's configuration. Called by Flask-Caching."""
         urls = tuple(str(config.get("CACHE_REDIS_URL") or "redis://127.0.0.1:6379").split(","))
-        name = namespace("flask", config.get("CACHE_KEY_PREFIX") or "")
+        name = key_namespace("flask", config.get("CACHE_KEY_PREFIX") or "")
         fallbacks = tuple(app.config.get("SECRET_KEY_FALLBACKS") or ())
-        return cls(shared(urls, name, app.secret_key, fallbacks), *args, **kwargs)
+        return cls(shared_object_store(urls, name, app.secret_key, fallbacks), *args, **kwargs)
 
     def get(self, key: str) -> Any:
         """Return the cached value, or None if the key doesn't exist."""
@@ -52,7 +52,7 @@ class FlaskCache(BaseCache):
     def inc(self, key: str, delta: int = 1) -> int | None:
         """Increment an integer value. A missing key counts as 0."""
         self.add(key, 0)
-        return self._object_store.add(key, delta)
+        return self._object_store.increment(key, delta)
 
     def dec(self, key: str, delta: int = 1) -> int | None:
         """Decrement an integer value. A missing key counts as 0."""

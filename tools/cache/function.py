@@ -22,31 +22,31 @@ from attrs import evolve
 from ...node.platforms.clocks import monotonic
 from ...node.sources.durations import Duration, duration_to_ms, ttl_function
 from .batches import RequestCoalescer, map_concurrently
+from .cache_state import CacheState, LoopLocal
 from .callers import current_caller, current_transaction, use_worker_threads
-from .commit_hooks import follow
+from .commit_hooks import invalidate_on_model_commit
 from .entries import ABSENT, Entry, EntryKind
 from .errors import LOG, CacheError, LoadFailedError, LoadTimeoutError, UnavailableError
 from .id_filter import IdFilter, make_filter_loader
 from .keys import ArgumentBinder, KeyTemplate, default_template, escape_glob
 from .leases import Lease
 from .loaders import Call, Loader
-from .open_cache import LoopLocal, OpenCache
 from .overload_protection import wait_without_permit
 from .policy import CachePolicy, Stats
 from .reads import LookupResult, ReadState, describe_hit, record_in_span
-from .single_flight import InFlightLoad, Load, reject_recursive_load
+from .single_flight import InFlightLoad, LoadCallbacks, reject_recursive_load
 from .store import new_token
 from .tracing import span_starter
 from .tracking import LocalCopies, LocalCopy
 from .transactions import Transaction
 from .values import Codec
-from .write_behind import Write, WriteBehindQueue
+from .write_behind import DatabaseWriter, WriteBehindQueue
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
 R = TypeVar("R")
 S = TypeVar("S")
-W = TypeVar("W", bound=Write)
+W = TypeVar("W", bound=DatabaseWriter)
 
 
 def copy_function_metadata(wrapper: Any, function: Callable[..., object]) -> None:
@@ -84,7 +84,7 @@ class Cached(Generic[P, R]):
 
     def __init__(
         self,
-        open_cache: OpenCache,
+        open_cache: CacheState,
         function: Callable[P, Awaitable[R]],
         template: str | None,
         policy: CachePolicy,
@@ -95,19 +95,19 @@ class Cached(Generic[P, R]):
         self.__wrapped__ = function
         self.__name__ = template or ""
         self.stats = Stats()
-        self._open_cache = open_cache
-        self._arguments = ArgumentBinder(function)
-        names = self._arguments.names
-        self._template = (
+        self._cache_state = open_cache
+        self._argument_binder = ArgumentBinder(function)
+        names = self._argument_binder.types_by_parameter
+        self._key_template = (
             default_template(function, names) if template is None else KeyTemplate(template, names)
         )
-        template = self._template.text
-        self._shared = open_cache.options.shared
-        unused = names.keys() - self._template.names
+        template = self._key_template.text
+        self._shared_state = open_cache.options.shared_state
+        unused = names.keys() - self._key_template.argument_names
         #: The instance that a method is bound to. Instances share values unless the key uses
         #: `self`.
-        self._instance: tuple[object, ...] = ()
-        if self._arguments.is_method:
+        self._bound_instance_args: tuple[object, ...] = ()
+        if self._argument_binder.is_method:
             unused.discard(next(iter(names)))
         if missing_names := {name for name in unused if not name.startswith("_")}:
             raise ValueError(
@@ -120,15 +120,21 @@ class Cached(Generic[P, R]):
         with_result = {**names, "result": None}
         templates = [KeyTemplate(tag, with_result, is_quoted=False) for tag in tags]
         self._loader = Loader(
-            open_cache, function, codec, policy, templates, self.stats, self._template.pattern
+            open_cache,
+            function,
+            codec,
+            policy,
+            templates,
+            self.stats,
+            self._key_template.glob_pattern,
         )
         self._codec = codec
         self._policy = policy
         self._local_copies = copies
         self._coalescer = LoopLocal(
-            open_cache, lambda: RequestCoalescer[LookupResult](self._record_shared_result)
+            open_cache, lambda: RequestCoalescer[LookupResult](self._count_coalesced_call)
         )
-        self._write_function: Write | None = None
+        self._write_function: DatabaseWriter | None = None
         self._write_behind: WriteBehindQueue | None = None
         self._id_filter: IdFilter | None = None
         copy_function_metadata(self, function)
@@ -145,15 +151,15 @@ class Cached(Generic[P, R]):
     ) -> "Cached[Q, R]": ...
     def __get__(self, instance: object, owner: type | None = None) -> "Cached[..., R]":
         """Bind a cached method to an instance, so that `shop.product.invalidate(7)` works too."""
-        if instance is None or self._instance or not self._arguments.is_method:
+        if instance is None or self._bound_instance_args or not self._argument_binder.is_method:
             return self
         bound = shallow_copy(self)
-        bound._instance = (instance,)
+        bound._bound_instance_args = (instance,)
         bound.__wrapped__ = MethodType(self.__wrapped__, instance)
         return bound
 
     def __reduce__(self) -> str | tuple[object, ...]:
-        return reduce_by_name(self, self._instance)
+        return reduce_by_name(self, self._bound_instance_args)
 
     # --- public API -------------------------------------------------------------------------------
 
@@ -169,7 +175,7 @@ class Cached(Generic[P, R]):
             return value
         if (start_span := span_starter()) is None:
             return cast("R", (await self._get_or_load(args, kwargs)).value)
-        with start_span(f"cache {self._template.text}") as span:
+        with start_span(f"cache {self._key_template.text}") as span:
             return cast("R", record_in_span(span, await self._get_or_load(args, kwargs)).value)
 
     async def explain(self, *args: P.args, **kwargs: P.kwargs) -> tuple[R, str]:
@@ -178,14 +184,14 @@ class Cached(Generic[P, R]):
         if copy is not None:
             return cast("R", copy.value), "local copy"
         found = await self._get_or_load(args, kwargs)
-        return cast("R", found.value), found.how
+        return cast("R", found.value), found.origin_description
 
     async def get_many(self, keys: Iterable[object]) -> dict[object, R]:
         """Return a dict of the values for several arguments of a one-argument function."""
         find = cast("Callable[[object], Awaitable[R]]", self)
-        batches = self._loader.batches
+        batches = self._loader.batcher
         return await map_concurrently(
-            keys, find if batches is None else partial(batches.find, find=find)
+            keys, find if batches is None else partial(batches.look_up_while_batch_waits, find=find)
         )
 
     async def warm(self, keys: Iterable[object], batch_size: int = 50) -> None:
@@ -202,20 +208,23 @@ class Cached(Generic[P, R]):
         """
         call = self._make_call(args, kwargs)
         if self._id_filter is not None:
-            await self._id_filter.add(*call.values.values())
-        await self._open_cache.store.invalidate(call.key)
+            await self._id_filter.add(*call.args_by_name.values())
+        await self._cache_state.store.invalidate(call.key)
 
     async def invalidate_all(self) -> None:
         """Invalidate the values for all arguments, in all processes.
 
         This scans the keys on the servers. To invalidate groups of values often, use `tags`.
         """
-        prefix = self._open_cache.options.prefix
-        pattern, colons = self._template.pattern, prefix.count(":") + self._template.colon_count
+        prefix = self._cache_state.options.prefix
+        pattern, colons = (
+            self._key_template.glob_pattern,
+            prefix.count(":") + self._key_template.colon_count,
+        )
         start = escape_glob(prefix)
         if self._write_behind is not None:
             start, colons = start + "{*}:", colons + self._write_behind.name.count(":") + 1
-        await self._open_cache.store.invalidate_matching(
+        await self._cache_state.store.invalidate_matching(
             pattern, start + pattern, lambda key: key.count(b":") == colons
         )
 
@@ -243,19 +252,22 @@ class Cached(Generic[P, R]):
         self._check_one_argument("valid_ids")
 
         def decorate(load: Callable[[], Awaitable[Iterable[object]]]) -> IdFilter:
-            name, every_ms = f"ids of {self._template.plain}", duration_to_ms(every)
+            name, every_ms = (
+                f"ids of {self._key_template.text_without_braces}",
+                duration_to_ms(every),
+            )
             policy = evolve(
                 self._policy,
-                ttl_ms=ttl_function(every),
+                ttl_ms_of=ttl_function(every),
                 stale_ms=every_ms,
                 hard_timeout_ms=every_ms,
-                is_absent=lambda error: False,
+                is_not_found_error=lambda error: False,
             )
             build = make_filter_loader(load)
-            bits = Cached(self._open_cache, build, name, policy, Codec(build))
-            recent_ids_key = self._open_cache.options.key(f"young {name}")
-            self._id_filter = IdFilter(self._open_cache, bits, recent_ids_key, every_ms / 1000)
-            self._open_cache.serve(self._id_filter)
+            bits = Cached(self._cache_state, build, name, policy, Codec(build))
+            recent_ids_key = self._cache_state.options.key(f"young {name}")
+            self._id_filter = IdFilter(self._cache_state, bits, recent_ids_key, every_ms / 1000)
+            self._cache_state.register_service(self._id_filter)
             return self._id_filter
 
         return decorate
@@ -285,19 +297,21 @@ class Cached(Generic[P, R]):
         def decorate(function: W) -> W:
             self._write_function = function
             if behind is not None:
-                (id_type,) = self._arguments.names.values()
+                (id_type,) = self._argument_binder.types_by_parameter.values()
                 self._write_behind = WriteBehindQueue(
-                    open_cache=self._open_cache,
-                    name=self._template.plain,
-                    write=function,
+                    cache_state=self._cache_state,
+                    name=self._key_template.text_without_braces,
+                    write_to_database=function,
                     delay_ms=duration_to_ms(behind),
-                    batch=batch_size,
-                    limit=max_pending,
-                    replicas=self._open_cache.options.writes - 1 if replicas is None else replicas,
+                    batch_size=batch_size,
+                    max_pending=max_pending,
+                    required_replica_acks=self._cache_state.options.write_quorum - 1
+                    if replicas is None
+                    else replicas,
                     decode_id=msgspec.msgpack.Decoder(id_type).decode,
                     codec=self._codec,
                 )
-                self._open_cache.serve(self._write_behind)
+                self._cache_state.register_service(self._write_behind)
             return function
 
         return decorate
@@ -313,7 +327,7 @@ class Cached(Generic[P, R]):
         if self._id_filter is not None:
             await self._id_filter.add(argument)
         if self._write_behind is not None:
-            await self._write_behind.change(call.key, argument, value)
+            await self._write_behind.enqueue_change(call.key, argument, value)
         else:
             await self._write_through(call, argument, value)
 
@@ -324,7 +338,7 @@ class Cached(Generic[P, R]):
 
         `id_of` takes a row and returns the corresponding argument of the cached function.
         """
-        follow(model, self.invalidate, id_of)
+        invalidate_on_model_commit(model, self.invalidate, id_of)
 
     async def flush(self) -> None:
         """Write all pending write-behind changes to the database."""
@@ -332,9 +346,9 @@ class Cached(Generic[P, R]):
             await self._write_behind.flush()
 
     def _check_one_argument(self, feature: str) -> None:
-        if self._arguments.is_method:
+        if self._argument_binder.is_method:
             raise TypeError(f"{self.__name__} is a method: {feature} requires a plain function")
-        if len(self._arguments.names) != 1:
+        if len(self._argument_binder.types_by_parameter) != 1:
             raise TypeError(f"{self.__name__} must take exactly one argument to use {feature}")
 
     def key(self, *args: P.args, **kwargs: P.kwargs) -> str:
@@ -347,11 +361,11 @@ class Cached(Generic[P, R]):
         self, args: tuple[object, ...], kwargs: Mapping[str, object]
     ) -> LocalCopy | None:
         """Return the local copy if there is a valid one. Safe to call from any thread."""
-        if self._local_copies is None or kwargs or not self._shared.is_enabled:
+        if self._local_copies is None or kwargs or not self._shared_state.is_cache_enabled:
             return None
         try:
             copy = self._local_copies.find(
-                self._make_call(args, {}).key if self._arguments.is_method else args
+                self._make_call(args, {}).key if self._argument_binder.is_method else args
             )
         except TypeError:
             copy = self._local_copies.find(self._make_call(args, {}).key)
@@ -371,59 +385,67 @@ class Cached(Generic[P, R]):
             hash(call.args)
         except TypeError:
             return call.key
-        is_mutable = self._arguments.is_method or any(map(_is_hashed_by_identity, call.args))
+        is_mutable = self._argument_binder.is_method or any(map(_is_hashed_by_identity, call.args))
         return call.key if is_mutable else call.args
 
     def _make_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Call:
-        args = (*self._instance, *args)
-        values = self._arguments.bind(args, kwargs)
-        name = self._template.render(values)
-        options = self._open_cache.options
-        key = options.key(name) if self._write_behind is None else self._write_behind.place(name)
+        args = (*self._bound_instance_args, *args)
+        values = self._argument_binder.bind(args, kwargs)
+        name = self._key_template.render(values)
+        options = self._cache_state.options
+        key = (
+            options.key(name)
+            if self._write_behind is None
+            else self._write_behind.key_in_queue_slot(name)
+        )
         return Call(key, args, kwargs, values)
 
-    def _record_shared_result(self) -> None:
+    def _count_coalesced_call(self) -> None:
         self.stats.coalesced += 1
 
     async def _get_or_load(
         self, args: tuple[object, ...], kwargs: Mapping[str, object]
     ) -> LookupResult:
-        if not self._shared.is_enabled:
+        if not self._shared_state.is_cache_enabled:
             return await self._load_without_cache(args, kwargs)
         call = self._make_call(args, kwargs)
         reject_recursive_load(call.key)
         if current_caller() is not None:
             # Each thread has its own transaction and timeout.
-            return await self._find_with_timeout(call)
+            return await self._read_or_load_with_timeout(call)
         # Concurrent calls share both the result and the timeout.
-        return await self._coalescer.get().ask(call.key, partial(self._find_with_timeout, call))
+        return await self._coalescer.get().call_or_join(
+            call.key, partial(self._read_or_load_with_timeout, call)
+        )
 
     async def _load_without_cache(
         self, args: tuple[object, ...], kwargs: Mapping[str, object]
     ) -> LookupResult:
         """Call the loader directly, without even building a key."""
-        args = (*self._instance, *args)
-        call = Call(b"", args, kwargs, self._arguments.bind(args, kwargs))
+        args = (*self._bound_instance_args, *args)
+        call = Call(b"", args, kwargs, self._argument_binder.bind(args, kwargs))
         return LookupResult(
-            await self._loader.run(call), "loaded without the cache, which is disabled"
+            await self._loader.load_value(call), "loaded without the cache, which is disabled"
         )
 
-    async def _find_with_timeout(self, call: Call) -> LookupResult:
+    async def _read_or_load_with_timeout(self, call: Call) -> LookupResult:
         with anyio.move_on_after(self._policy.hard_timeout_ms / 1000) as timeout:
             if (caller := current_caller()) is not None:
-                caller.timeouts.append(timeout)
+                caller.timeout_scopes.append(timeout)
             try:
                 if self._id_filter is not None and not await self._id_filter.may_contain(
-                    *call.values.values()
+                    *call.args_by_name.values()
                 ):
                     return LookupResult(ABSENT, "no such id", is_hit=True)
-                return await self._find(call)
+                return await self._read_or_load(call)
             except UnavailableError:
                 self.stats.unprotected_loads += 1
                 if (transaction := current_transaction()) is not None:
                     return await self._load_in_transaction(transaction, call, None)
                 load = partial(
-                    self._open_cache.flights.load_without_lease, call.key, self._make_load(call)
+                    self._cache_state.in_flight_loads.load_without_lease,
+                    call.key,
+                    self._make_load_function(call),
                 )
                 flight = await wait_without_permit(load)
                 return LookupResult(flight.get(), "loaded without the cache, which is unavailable")
@@ -436,27 +458,31 @@ class Cached(Generic[P, R]):
         call = self._make_call((argument,), {})
         if (copy := self.local_copy((argument,), {})) is not None:
             return LookupResult(copy.value, "local copy", is_hit=True)
-        if self._shared.is_enabled and self._local_copies is None:
+        if self._shared_state.is_cache_enabled and self._local_copies is None:
             with suppress(UnavailableError):
-                store = self._open_cache.store
+                store = self._cache_state.store
                 entry = await store.quorum_read(call.key) or await store.read(call.key)
                 if entry is not None and entry.kind is not EntryKind.LOADING:
-                    return await self._use_entry(call, entry, ReadState(is_tracked=False))
+                    return await self._maybe_serve_entry(
+                        call, entry, ReadState(may_cache_locally=False)
+                    )
         return None
 
-    async def _find(self, call: Call) -> LookupResult:
+    async def _read_or_load(self, call: Call) -> LookupResult:
         """Read the key until the server returns a usable value or grants a lease to load it."""
-        store = self._open_cache.store
+        store = self._cache_state.store
         may_cache_locally = self._local_copies is not None and not call.kwargs
-        is_hot = not self._policy.copies_only_hot_keys
+        is_hot = not self._policy.local_caches_only_hot_keys
         requested_at = monotonic()
-        entry = await store.quorum_read(call.key) if self._open_cache.options.reads > 1 else None
+        entry = (
+            await store.quorum_read(call.key) if self._cache_state.options.read_quorum > 1 else None
+        )
         while True:
             reading = ReadState(entry is None and may_cache_locally and is_hot)
             if entry is None:
-                if reading.is_tracked:
-                    reading.watches.append(store.watches.on(call.key))
-                entry = await store.read(call.key, is_tracked=reading.is_tracked)
+                if reading.may_cache_locally:
+                    reading.watches.append(store.key_watches.watch_key(call.key))
+                entry = await store.read(call.key, is_tracked=reading.may_cache_locally)
                 if entry is not None and entry.is_hot and may_cache_locally and not is_hot:
                     # Read the key again with tracking, so that the server reports changes to it.
                     entry, is_hot = None, True
@@ -466,20 +492,20 @@ class Cached(Generic[P, R]):
                     # The other load may be waiting for a row that this transaction has locked.
                     return await self._load_in_transaction(transaction, call, None)
                 self.stats.waits += 1
-                flight = self._open_cache.flights.of(entry.token)
+                flight = self._cache_state.in_flight_loads.find_by_lease_token(entry.write_token)
                 if flight is None:
-                    entry = await wait_without_permit(partial(store.loaded, call.key))
+                    entry = await wait_without_permit(partial(store.wait_until_loaded, call.key))
                     continue
                 await wait_without_permit(flight.done.wait)
                 # If the key changed during the load, the result may be stale, so read the key
                 # again. Accept any load that started after this call, or a key that changes
                 # constantly would make callers wait for one load after another.
-                if flight.is_valid_for(requested_at) or flight.error is not None:
+                if flight.reflects_changes_before(requested_at) or flight.error is not None:
                     return LookupResult(flight.get(), "loaded by another caller")
                 entry = None
                 continue
             if entry is not None:
-                found = await self._use_entry(call, entry, reading)
+                found = await self._maybe_serve_entry(call, entry, reading)
                 if found is not None:
                     return found
             if (transaction := current_transaction()) is not None:
@@ -491,18 +517,24 @@ class Cached(Generic[P, R]):
                 return LookupResult(flight.get(), "just loaded")
             entry = None
 
-    async def _use_entry(self, call: Call, entry: Entry, reading: ReadState) -> LookupResult | None:
+    async def _maybe_serve_entry(
+        self, call: Call, entry: Entry, reading: ReadState
+    ) -> LookupResult | None:
         """Return the entry's value, or None if its tags were invalidated or it can't be decoded."""
         for tag, generation in entry.body.tags.items():
-            if reading.is_tracked:
+            if reading.may_cache_locally:
                 reading.watches.append(
-                    self._open_cache.store.watches.on(self._open_cache.options.tag_key(tag))
+                    self._cache_state.store.key_watches.watch_key(
+                        self._cache_state.options.tag_key(tag)
+                    )
                 )
-            found = await self._open_cache.store.tag_generation(tag, is_tracked=reading.is_tracked)
+            found = await self._cache_state.store.tag_generation(
+                tag, is_tracked=reading.may_cache_locally
+            )
             if found != generation:
                 return None
         if entry.kind is EntryKind.FAILED:
-            flight = self._open_cache.flights.failed(entry.token)
+            flight = self._cache_state.in_flight_loads.find_failed_by_token(entry.write_token)
             if flight is not None:
                 flight.get()
         try:
@@ -517,7 +549,7 @@ class Cached(Generic[P, R]):
         except (msgspec.DecodeError, RecursionError):
             # The value was stored by another program, or by a version that used a different type.
             return None
-        return await (self._serve_fresh if entry.fresh_ms > 0 else self._serve_stale)(
+        return await (self._serve_fresh if entry.remaining_fresh_ms > 0 else self._serve_stale)(
             call, entry, value, reading
         )
 
@@ -530,10 +562,10 @@ class Cached(Generic[P, R]):
             1 - random.random(), self._policy.early_refresh_factor
         ):
             state = "refresh started"
-            self._open_cache.start(partial(self._refresh, call, entry))
-        if self._local_copies is not None and reading.is_tracked:
-            fresh_s = entry.fresh_ms / 1000
-            self._local_copies.keep(self._local_copy_key(call), value, fresh_s, reading.watches)
+            self._cache_state.start_background_task(partial(self._refresh, call, entry))
+        if self._local_copies is not None and reading.may_cache_locally:
+            fresh_s = entry.remaining_fresh_ms / 1000
+            self._local_copies.store(self._local_copy_key(call), value, fresh_s, reading.watches)
         return LookupResult(value, describe_hit("fresh", entry, state), is_hit=True)
 
     async def _serve_stale(
@@ -553,10 +585,10 @@ class Cached(Generic[P, R]):
                 if flight.error is None:
                     return LookupResult(flight.result, "just loaded")
                 state = "refresh failed"
-        if self._local_copies is not None and reading.is_tracked:
+        if self._local_copies is not None and reading.may_cache_locally:
             # A successful refresh invalidates this copy. A failed one is retried after the pause.
             pause_s = self._policy.retry_delay_ms / 1000
-            self._local_copies.keep(self._local_copy_key(call), value, pause_s, reading.watches)
+            self._local_copies.store(self._local_copy_key(call), value, pause_s, reading.watches)
         self.stats.stale_hits += 1
         oldest_s = max(self.stats.oldest_stale_s, entry.age_ms / 1000)
         self.stats.oldest_stale_s = oldest_s
@@ -579,11 +611,13 @@ class Cached(Generic[P, R]):
         def repeat() -> None:
             # With `early_refresh=0`, the loader may depend on the state of its calling thread.
             if self._policy.early_refresh_factor:
-                context.run(self._open_cache.start, partial(self._refresh, call, None))
+                context.run(
+                    self._cache_state.start_background_task, partial(self._refresh, call, None)
+                )
 
-        flights = self._open_cache.flights
+        flights = self._cache_state.in_flight_loads
         flight = await flights.load_in_transaction(
-            lease, call.key, self._make_load(call), transaction, repeat
+            lease, call.key, self._make_load_function(call), transaction, repeat
         )
         return LookupResult(flight.get(), "loaded in a transaction")
 
@@ -598,12 +632,12 @@ class Cached(Generic[P, R]):
                 await self._write_function({argument: None if value is ABSENT else value})
             return value
 
-        store = self._open_cache.store
+        store = self._cache_state.store
         flight = None
         try:
             entry = await store.read(call.key)
             if entry is None or not entry.is_leased:
-                load = self._loader.load(call, write)
+                load = self._loader.make_load_function(call, write)
                 flight = await self._try_start_load(
                     call, entry, is_refresh=entry is not None, load=load
                 )
@@ -619,35 +653,46 @@ class Cached(Generic[P, R]):
                     await store.invalidate(call.key)
 
     async def _try_start_load(
-        self, call: Call, entry: Entry | None, *, is_refresh: bool, load: Load | None = None
+        self,
+        call: Call,
+        entry: Entry | None,
+        *,
+        is_refresh: bool,
+        load: LoadCallbacks | None = None,
     ) -> InFlightLoad | None:
         """Acquire a lease and start loading. Return None if another process got there first."""
         lease = await self._try_acquire_lease(call, entry, is_refresh=is_refresh)
         return (
             None
             if lease is None
-            else self._open_cache.flights.start(lease, load or self._make_load(call))
+            else self._cache_state.in_flight_loads.start(
+                lease, load or self._make_load_function(call)
+            )
         )
 
     async def _try_acquire_lease(
         self, call: Call, entry: Entry | None, *, is_refresh: bool
     ) -> Lease | None:
-        store = self._open_cache.store
-        leases = store.leases
-        lease, commands = leases.take(call.key, entry, new_token(), is_refresh=is_refresh)
+        store = self._cache_state.store
+        leases = store.lease_commands
+        lease, commands = leases.acquire_commands(
+            call.key, entry, new_token(), is_refresh=is_refresh
+        )
         # Cancellation at this point would leave a lease that no one uses or releases.
         with anyio.CancelScope(shield=True):
             try:
                 reply = await store.call(call.key, *commands)
             except UnavailableError:
                 # The server may still grant the lease.
-                self._open_cache.start(partial(self._open_cache.flights.give_back, lease))
+                self._cache_state.start_background_task(
+                    partial(self._cache_state.in_flight_loads.release_lease, lease)
+                )
                 raise
-        return lease if leases.is_granted(reply) else None
+        return lease if leases.is_success_reply(reply) else None
 
-    def _make_load(self, call: Call) -> Load:
-        run: Callable[[], Awaitable[object]] = partial(self._loader.run, call)
+    def _make_load_function(self, call: Call) -> LoadCallbacks:
+        run: Callable[[], Awaitable[object]] = partial(self._loader.load_value, call)
         if self._write_behind is not None:
-            (argument,) = call.values.values()
-            run = partial(self._write_behind.last, call.key, argument, run)
-        return self._loader.load(call, run)
+            (argument,) = call.args_by_name.values()
+            run = partial(self._write_behind.queued_value_or_load, call.key, argument, run)
+        return self._loader.make_load_function(call, run)

@@ -17,8 +17,8 @@ from attrs import define, field
 from xxhash import xxh3_128_intdigest
 
 from .batches import RequestCoalescer
+from .cache_state import CacheState, LoopLocal
 from .errors import LOG
-from .open_cache import LoopLocal, OpenCache
 from .tracking import KeyWatch
 
 #: Gives a false positive rate of 1%.
@@ -65,60 +65,64 @@ def bloom_may_contain(bits: bytes, id: bytes) -> bool:
 class IdFilter:
     """This process's view of the valid IDs of one cached function."""
 
-    open_cache: OpenCache
+    cache_state: CacheState
     #: A cached function that returns the time at which the build started, and the filter.
-    load: Callable[[], Awaitable[tuple[float, bytes]]]
+    load_filter: Callable[[], Awaitable[tuple[float, bytes]]]
     #: The key of the sorted set of recently added IDs.
     recent_ids_key: bytes
     #: How often the filter is rebuilt.
-    interval_s: float
+    rebuild_interval_s: float
     _bits: bytes = b""
     _build_started_at: float = 0.0
     #: The local copy of the recent IDs, valid until the server reports a change.
-    _known: set[bytes] = field(factory=set)
-    _recent_ids_until: float = -math.inf
-    _watch: KeyWatch | None = None
+    _recent_ids: set[bytes] = field(factory=set)
+    _recent_ids_valid_until: float = -math.inf
+    _recent_ids_watch: KeyWatch | None = None
     _fetch_coalescer: LoopLocal[RequestCoalescer[set[bytes]]] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._fetch_coalescer = LoopLocal(
-            self.open_cache, lambda: RequestCoalescer[set[bytes]](lambda: None)
+            self.cache_state, lambda: RequestCoalescer[set[bytes]](lambda: None)
         )
 
     async def run(self) -> None:
         """Refresh the filter periodically while the cache is open."""
         while True:
             try:
-                self._build_started_at, self._bits = await self.load()
+                self._build_started_at, self._bits = await self.load_filter()
                 # The new filter contains most of the recent IDs.
-                self._watch, self._known, self._recent_ids_until = None, set(), -math.inf
+                self._recent_ids_watch, self._recent_ids, self._recent_ids_valid_until = (
+                    None,
+                    set(),
+                    -math.inf,
+                )
             except Exception as failure:
                 LOG.warning(
                     "failed to refresh the ID filter; unknown IDs may be loaded: %r", failure
                 )
-            await anyio.sleep(self.interval_s / 4)
+            await anyio.sleep(self.rebuild_interval_s / 4)
 
     async def flush(self) -> None:
         """Do nothing, since there is no pending work to finish on close."""
 
     async def may_contain(self, argument: object) -> bool:
         """Return whether the database may have a row with this ID."""
-        if time.time() - self._build_started_at > 3 * self.interval_s:
+        if time.time() - self._build_started_at > 3 * self.rebuild_interval_s:
             return True
         id = msgspec.msgpack.encode(argument)
         if bloom_may_contain(self._bits, id):
             return True
-        if self._watch is not None and self._watch.is_current:
-            return id in self._known
-        return id in await self._fetch_coalescer.get().ask(
+        if self._recent_ids_watch is not None and self._recent_ids_watch.is_unchanged:
+            return id in self._recent_ids
+        return id in await self._fetch_coalescer.get().call_or_join(
             self.recent_ids_key, self._fetch_recent_ids
         )
 
     async def _fetch_recent_ids(self) -> set[bytes]:
         """Fetch newly added IDs, and return all recent IDs."""
-        store, known = self.open_cache.store, self._known
-        watch = store.watches.on(self.recent_ids_key)
-        since = self._recent_ids_until
+        store, known = self.cache_state.store, self._recent_ids
+        watch = store.key_watches.watch_key(self.recent_ids_key)
+        since = self._recent_ids_valid_until
         first = since - _CLOCK_SKEW_S
         reply = await store.call_tracked(
             self.recent_ids_key, ["ZRANGEBYSCORE", self.recent_ids_key, first, "+inf", "WITHSCORES"]
@@ -130,8 +134,8 @@ class IdFilter:
                     since = max(since, added_at)
                 case _:
                     raise TypeError(f"ZRANGEBYSCORE replied {pair!r}")
-        if known is self._known:
-            self._watch, self._recent_ids_until = watch, since
+        if known is self._recent_ids:
+            self._recent_ids_watch, self._recent_ids_valid_until = watch, since
         return known
 
     async def add(self, argument: object) -> None:
@@ -139,8 +143,8 @@ class IdFilter:
         id = msgspec.msgpack.encode(argument)
         if not (self._bits and bloom_may_contain(self._bits, id)):
             # Older entries can be dropped, because every filter still in use was built after them.
-            old_s = 5 * self.interval_s
-            await self.open_cache.store.change(
+            old_s = 5 * self.rebuild_interval_s
+            await self.cache_state.store.write_and_invalidate_local(
                 self.recent_ids_key,
                 ["EVAL", _ADD_RECENT_ID_SCRIPT, 1, self.recent_ids_key, id, old_s],
             )

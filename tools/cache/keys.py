@@ -30,11 +30,11 @@ from attrs import frozen
 
 #: Types whose str() fully identifies the value. For other objects, it may contain a memory address
 #: or omit part of the state.
-_STR_IDENTIFIED_TYPES: Final = (str, int, float, Decimal, UUID, date, time, Enum, type(None))
-_ALWAYS_ENCODED_CHARS: Final = "%{}:"
+_TYPES_WITH_UNIQUE_STR: Final = (str, int, float, Decimal, UUID, date, time, Enum, type(None))
+_PERCENT_ENCODED_CHARS: Final = "%{}:"
 #: Precedes a hash. No string can produce it, because "%" is always encoded.
-_HASH_PREFIX: Final = "%#"
-_CONSTANT_NAMES: Final = frozenset({"None", "True", "False"})
+_HASHED_VALUE_PREFIX: Final = "%#"
+_NONE_AND_BOOL_STRINGS: Final = frozenset({"None", "True", "False"})
 _NUMBER_TYPES: Final = frozenset({int, float, Decimal})
 _POSITIONAL_KINDS: Final = {
     inspect.Parameter.POSITIONAL_ONLY,
@@ -46,9 +46,9 @@ _POSITIONAL_KINDS: Final = {
 class _TemplateField:
     """A template field: the literal text before it, and the source of its value."""
 
-    literal: str
+    preceding_literal: str
     name: str
-    read: Callable[[object], object] | None
+    attribute_getter: Callable[[object], object] | None
     #: Whether the declared type allows both strings and numbers.
     allows_str_and_number: bool
 
@@ -62,9 +62,9 @@ class KeyTemplate:
         Tags pass `is_quoted=False`, because users write tag names by hand to invalidate them.
         """
         self.text = text
-        self._is_quoted = is_quoted
+        self._quotes_ambiguous_values = is_quoted
         self._fields: list[_TemplateField] = []
-        encoded = set(_ALWAYS_ENCODED_CHARS)
+        encoded = set(_PERCENT_ENCODED_CHARS)
         # For an escaped brace, Formatter.parse() yields a part without a field.
         literal = ""
         for part, source, spec, conversion in Formatter().parse(text):
@@ -86,24 +86,24 @@ class KeyTemplate:
             )
             literal = ""
         self._trailing_literal = literal
-        self._literals = [*(field.literal for field in self._fields), literal]
+        self._literals = [*(field.preceding_literal for field in self._fields), literal]
         encoded.update(literal[:1])
-        self._encoding = str.maketrans(
+        self._percent_encoding_table = str.maketrans(
             {char: "".join(f"%{byte:02X}" for byte in char.encode()) for char in encoded}
         )
 
     @property
-    def names(self) -> set[str]:
+    def argument_names(self) -> set[str]:
         """The names of the arguments that the template uses."""
         return {field.name for field in self._fields}
 
     @property
-    def plain(self) -> str:
+    def text_without_braces(self) -> str:
         """The template without braces, for naming data that belongs to the function as a whole."""
         return self.text.replace("{", "").replace("}", "")
 
     @property
-    def pattern(self) -> str:
+    def glob_pattern(self) -> str:
         """A glob-style pattern for all keys, which doesn't depend on the names of the fields."""
         return "*".join(map(escape_glob, self._literals))
 
@@ -117,27 +117,27 @@ class KeyTemplate:
         parts: list[str] = []
         for field in self._fields:
             value = values[field.name]
-            if field.read is not None:
-                value = field.read(value)
-            if not isinstance(value, _STR_IDENTIFIED_TYPES):
-                parts += (field.literal, self._hash_value(field, value))
+            if field.attribute_getter is not None:
+                value = field.attribute_getter(value)
+            if not isinstance(value, _TYPES_WITH_UNIQUE_STR):
+                parts += (field.preceding_literal, self._hash_value(field, value))
                 continue
             text = str(value)
             if (
-                self._is_quoted
+                self._quotes_ambiguous_values
                 and isinstance(value, str)
-                and _is_ambiguous(text, field.allows_str_and_number)
+                and _looks_like_other_type(text, field.allows_str_and_number)
             ):
                 text = f'"{text}"'
-            parts += (field.literal, text.translate(self._encoding))
+            parts += (field.preceding_literal, text.translate(self._percent_encoding_table))
         return "".join(parts) + self._trailing_literal
 
     def _hash_value(self, field: _TemplateField, value: object) -> str:
         try:
-            if not self._is_quoted:
+            if not self._quotes_ambiguous_values:
                 raise TypeError(type(value).__name__)
             return (
-                _HASH_PREFIX
+                _HASHED_VALUE_PREFIX
                 + blake2b(repr(_canonical_form(value)).encode(), digest_size=16).hexdigest()
             )
         except TypeError as kind:
@@ -159,7 +159,7 @@ def _canonical_form(value: typing.Any) -> object:
     """
     kind = type(value)
     parts: object
-    if isinstance(value, (*_STR_IDENTIFIED_TYPES, timedelta, PurePath)):
+    if isinstance(value, (*_TYPES_WITH_UNIQUE_STR, timedelta, PurePath)):
         parts = str(value)
     elif isinstance(value, bytes):
         parts = value.hex()
@@ -201,9 +201,9 @@ def default_template(function: Callable[..., object], names: Mapping[str, object
     return KeyTemplate(f"{function.__module__}.{name}{fields}", kinds)
 
 
-def _is_ambiguous(text: str, is_mixed: bool) -> bool:
+def _looks_like_other_type(text: str, is_mixed: bool) -> bool:
     """Return whether a string looks like a value of another type, or like a quoted string."""
-    if text in _CONSTANT_NAMES or text.startswith('"'):
+    if text in _NONE_AND_BOOL_STRINGS or text.startswith('"'):
         return True
     if is_mixed:
         with suppress(ValueError):
@@ -229,20 +229,22 @@ class ArgumentBinder:
     def __init__(self, function: Callable[..., object]) -> None:
         self._signature = inspect.signature(function)
         #: The parameter names and their declared types.
-        self.names: dict[str, object] = dict.fromkeys(self._signature.parameters, typing.Any)
-        for name in self.names:
+        self.types_by_parameter: dict[str, object] = dict.fromkeys(
+            self._signature.parameters, typing.Any
+        )
+        for name in self.types_by_parameter:
             # The type may only be imported under TYPE_CHECKING.
             with suppress(NameError):
-                self.names[name] = declared_type(function, name)
-        self.is_method = next(iter(self.names), None) in ("self", "cls")
+                self.types_by_parameter[name] = declared_type(function, name)
+        self.is_method = next(iter(self.types_by_parameter), None) in ("self", "cls")
         kinds = {parameter.kind for parameter in self._signature.parameters.values()}
-        self._may_be_positional = kinds <= _POSITIONAL_KINDS
+        self._all_may_be_positional = kinds <= _POSITIONAL_KINDS
 
     def bind(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, object]:
         """Return a call's arguments by name, including defaults. Raise TypeError on a mismatch."""
-        if self._may_be_positional and not kwargs and len(args) == len(self.names):
+        if self._all_may_be_positional and not kwargs and len(args) == len(self.types_by_parameter):
             # This is ten times faster than Signature.bind().
-            return dict(zip(self.names, args, strict=True))
+            return dict(zip(self.types_by_parameter, args, strict=True))
         call = self._signature.bind(*args, **kwargs)
         call.apply_defaults()
         return call.arguments

@@ -8,9 +8,9 @@ from attrs import frozen
 
 from ...node.client.channel import Command, Reply
 from .batches import map_concurrently
+from .cache_state import CacheState
 from .errors import CacheError
-from .open_cache import OpenCache
-from .servers import AtMostOnce
+from .servers import NonIdempotentCommand
 
 #: The first Monday after the Unix epoch, so that weekly periods start on Mondays.
 _FIRST_MONDAY_MS: Final = 4 * 86_400_000
@@ -20,14 +20,14 @@ _FIRST_MONDAY_MS: Final = 4 * 86_400_000
 class Counter:
     """A distributed counter, as returned by `cache.counter("views", parts=16)`."""
 
-    _open_cache: OpenCache
+    _open_cache: CacheState
     name: str
     parts: int
 
     async def add(self, item: object = "", count: int = 1) -> None:
         """Add `count` to an item's counter."""
         key = self._key(item, random.randrange(self.parts))
-        await self._open_cache.store.call(key, AtMostOnce(["INCRBY", key, count]))
+        await self._open_cache.store.call(key, NonIdempotentCommand(["INCRBY", key, count]))
 
     async def get(self, item: object = "") -> int:
         """Return an item's count, summed over all parts."""
@@ -56,7 +56,7 @@ class LeaderboardEntry:
 class Leaderboard:
     """A leaderboard, as returned by `cache.leaderboard("chess", reset_every="1w")`."""
 
-    _open_cache: OpenCache
+    _open_cache: CacheState
     name: str
     period_ms: int | None
 
@@ -67,7 +67,7 @@ class Leaderboard:
     async def add(self, member: object, points: float = 1) -> None:
         """Add points to a member's score."""
         await self._write_and_expire(
-            AtMostOnce(["ZINCRBY", self._key(), repr(float(points)), str(member)])
+            NonIdempotentCommand(["ZINCRBY", self._key(), repr(float(points)), str(member)])
         )
 
     async def remove(self, member: object) -> None:

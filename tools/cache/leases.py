@@ -3,10 +3,10 @@
 Any change to the key, including a plain DEL, revokes the lease, and a late fill is then rejected.
 This module does no I/O; it only builds commands and parses replies.
 
-The `Leases` protocol has two implementations. `NodeLeases` uses Clustrio's native leases, which are
-also released when the loader's connection closes. `ScriptLeases` supports other servers by storing
-the lease in the key itself: a missing value is replaced by a marker that the loader renews, and a
-value that is being refreshed is flagged in its header.
+The `LeaseCommandBuilder` protocol has two implementations. `NativeLeaseCommands` uses Clustrio's
+native leases, which are also released when the loader's connection closes. `ScriptLeaseCommands`
+supports other servers by storing the lease in the key itself: a missing value is replaced by a
+marker that the loader renews, and a value that is being refreshed is flagged in its header.
 """
 
 from collections.abc import Sequence
@@ -16,7 +16,7 @@ from attrs import frozen
 
 from ...node.client.channel import Command, Reply
 from .entries import (
-    IDENTITY_BYTES,
+    WRITE_ID_BYTES,
     Entry,
     EntryBody,
     EntryKind,
@@ -35,8 +35,8 @@ return 1
 #: Kept short, because other callers are waiting and must detect a dead loader quickly. Connections
 #: stay open when a process freezes or a machine loses power.
 LOAD_LEASE_MS: Final = 2_000
-#: For refreshes with `ScriptLeases`. It's longer because callers can use the old value, and each
-#: renewal invalidates the local copies.
+#: For refreshes with `ScriptLeaseCommands`. It's longer because callers can use the old value, and
+#: each renewal invalidates the local copies.
 REFRESH_LEASE_MS: Final = 30_000
 
 
@@ -47,25 +47,25 @@ class Lease:
     key: bytes
     token: bytes
     #: The prefix that the key's value has while the lease is valid.
-    identity: bytes
+    expected_value_prefix: bytes
     duration_ms: int
     #: The entry that is being refreshed; None if there was none.
     refreshed_entry: Entry | None
 
 
-class Leases(Protocol):
+class LeaseCommandBuilder(Protocol):
     """Builds the commands that acquire, renew and release leases."""
 
-    def read(self, key: bytes) -> Sequence[Command]:
+    def read_commands(self, key: bytes) -> Sequence[Command]:
         """Return the commands that read a key."""
 
     def parse_entry_untrusted(self, replies: Sequence[Reply]) -> Entry | None:
-        """Parse the replies to `read`, returning None if the key doesn't exist.
+        """Parse the replies to `read_commands`, returning None if the key doesn't exist.
 
         Raise ValueError if the value wasn't written by this library.
         """
 
-    def take(
+    def acquire_commands(
         self, key: bytes, found: Entry | None, token: bytes, *, is_refresh: bool
     ) -> tuple[Lease, Sequence[Command]]:
         """Return a lease and the commands that acquire it if the key is unchanged since `found`.
@@ -74,23 +74,25 @@ class Leases(Protocol):
         the lease was granted.
         """
 
-    def keep(self, lease: Lease, elapsed_ms: int) -> Command:
+    def renew_command(self, lease: Lease, elapsed_ms: int) -> Command:
         """Return the command that renews a lease granted `elapsed_ms` ago."""
 
-    def fill(self, lease: Lease, value: bytes, duration_ms: int) -> Command:
+    def store_value_command(self, lease: Lease, value: bytes, duration_ms: int) -> Command:
         """Return the command that stores the value and releases the lease."""
 
-    def fail(self, lease: Lease, elapsed_ms: int, pause_ms: int, value: bytes) -> Command:
+    def record_failure_command(
+        self, lease: Lease, elapsed_ms: int, pause_ms: int, value: bytes
+    ) -> Command:
         """Return the command that records a failed load and blocks new loads for `pause_ms`."""
 
-    def is_granted(self, reply: Reply) -> bool:
+    def is_success_reply(self, reply: Reply) -> bool:
         """Return whether a command succeeded. If not, the lease has ended or has another holder."""
 
 
-class NodeLeases:
+class NativeLeaseCommands:
     """Native leases, using Clustrio's LEASE command."""
 
-    def read(self, key: bytes) -> Sequence[Command]:
+    def read_commands(self, key: bytes) -> Sequence[Command]:
         """Return the command that reads a key and its current lease."""
         return [["LEASE", "GET", key]]
 
@@ -107,43 +109,45 @@ class NodeLeases:
             case _:
                 return None
 
-    def take(
+    def acquire_commands(
         self, key: bytes, found: Entry | None, token: bytes, *, is_refresh: bool
     ) -> tuple[Lease, Sequence[Command]]:
         """Return a lease and the commands that acquire it if the key is unchanged since `found`."""
         take: Command = ["LEASE", "TAKE", key, token, LOAD_LEASE_MS]
         if found is not None and is_refresh:
-            return Lease(key, token, b"", LOAD_LEASE_MS, found), [[*take, found.identity]]
+            return Lease(key, token, b"", LOAD_LEASE_MS, found), [[*take, found.write_id]]
         lease = Lease(key, token, b"", LOAD_LEASE_MS, None)
         # Delete an unusable value first, since it would prevent taking the lease.
         return lease, [take] if found is None else [
-            run_if_unchanged_command(key, found.identity, "DEL"),
+            run_if_unchanged_command(key, found.write_id, "DEL"),
             take,
         ]
 
-    def keep(self, lease: Lease, elapsed_ms: int) -> Command:
+    def renew_command(self, lease: Lease, elapsed_ms: int) -> Command:
         """Return the command that renews a lease."""
         return ["LEASE", "KEEP", lease.key, lease.token, lease.duration_ms]
 
-    def fill(self, lease: Lease, value: bytes, duration_ms: int) -> Command:
+    def store_value_command(self, lease: Lease, value: bytes, duration_ms: int) -> Command:
         """Return the command that stores the value and releases the lease."""
         return ["LEASE", "FILL", lease.key, lease.token, value, duration_ms]
 
-    def fail(self, lease: Lease, elapsed_ms: int, pause_ms: int, value: bytes) -> Command:
+    def record_failure_command(
+        self, lease: Lease, elapsed_ms: int, pause_ms: int, value: bytes
+    ) -> Command:
         """Return the command that records a failed load and blocks new loads for `pause_ms`."""
         if lease.refreshed_entry is None:
-            return self.fill(lease, value, pause_ms)
+            return self.store_value_command(lease, value, pause_ms)
         return ["LEASE", "KEEP", lease.key, lease.token, pause_ms]
 
-    def is_granted(self, reply: Reply) -> bool:
+    def is_success_reply(self, reply: Reply) -> bool:
         """Return whether a command succeeded."""
         return reply == 1
 
 
-class ScriptLeases:
+class ScriptLeaseCommands:
     """Leases for other servers, implemented with SET NX and a Lua script."""
 
-    def read(self, key: bytes) -> Sequence[Command]:
+    def read_commands(self, key: bytes) -> Sequence[Command]:
         """Return the commands that read a key and its TTL."""
         return [["GET", key], ["PTTL", key]]
 
@@ -156,39 +160,47 @@ class ScriptLeases:
             case _:
                 return None
 
-    def take(
+    def acquire_commands(
         self, key: bytes, found: Entry | None, token: bytes, *, is_refresh: bool
     ) -> tuple[Lease, Sequence[Command]]:
         """Return a lease and the commands that acquire it if the key is unchanged since `found`."""
         if found is not None and is_refresh:
             changed = pack_header(found.kind, token, found.remaining_ttl_ms - REFRESH_LEASE_MS)
-            lease = Lease(key, token, changed[:IDENTITY_BYTES], REFRESH_LEASE_MS, found)
-            return lease, [run_if_unchanged_command(key, found.identity, "SETRANGE", 0, changed)]
+            lease = Lease(key, token, changed[:WRITE_ID_BYTES], REFRESH_LEASE_MS, found)
+            return lease, [run_if_unchanged_command(key, found.write_id, "SETRANGE", 0, changed)]
         marker = pack_entry(EntryKind.LOADING, token, EntryBody())
-        lease = Lease(key, token, marker[:IDENTITY_BYTES], LOAD_LEASE_MS, None)
+        lease = Lease(key, token, marker[:WRITE_ID_BYTES], LOAD_LEASE_MS, None)
         if found is None:
             return lease, [["SET", key, marker, "NX", "PX", LOAD_LEASE_MS]]
         return lease, [
-            run_if_unchanged_command(key, found.identity, "SET", marker, "PX", LOAD_LEASE_MS)
+            run_if_unchanged_command(key, found.write_id, "SET", marker, "PX", LOAD_LEASE_MS)
         ]
 
-    def keep(self, lease: Lease, elapsed_ms: int) -> Command:
+    def renew_command(self, lease: Lease, elapsed_ms: int) -> Command:
         """Return the command that renews a lease granted `elapsed_ms` ago."""
         if lease.refreshed_entry is None:
-            return run_if_unchanged_command(lease.key, lease.identity, "PEXPIRE", lease.duration_ms)
+            return run_if_unchanged_command(
+                lease.key, lease.expected_value_prefix, "PEXPIRE", lease.duration_ms
+            )
         return self._extend_refresh_lease(lease, elapsed_ms, lease.duration_ms)
 
-    def fill(self, lease: Lease, value: bytes, duration_ms: int) -> Command:
+    def store_value_command(self, lease: Lease, value: bytes, duration_ms: int) -> Command:
         """Return the command that stores the value and releases the lease."""
-        return run_if_unchanged_command(lease.key, lease.identity, "SET", value, "PX", duration_ms)
+        return run_if_unchanged_command(
+            lease.key, lease.expected_value_prefix, "SET", value, "PX", duration_ms
+        )
 
-    def fail(self, lease: Lease, elapsed_ms: int, pause_ms: int, value: bytes) -> Command:
+    def record_failure_command(
+        self, lease: Lease, elapsed_ms: int, pause_ms: int, value: bytes
+    ) -> Command:
         """Return the command that records a failed load and blocks new loads for `pause_ms`."""
         if lease.refreshed_entry is None:
-            return run_if_unchanged_command(lease.key, lease.identity, "SET", value, "PX", pause_ms)
+            return run_if_unchanged_command(
+                lease.key, lease.expected_value_prefix, "SET", value, "PX", pause_ms
+            )
         return self._extend_refresh_lease(lease, elapsed_ms, pause_ms)
 
-    def is_granted(self, reply: Reply) -> bool:
+    def is_success_reply(self, reply: Reply) -> bool:
         """Return whether a command succeeded."""
         return reply in (1, b"OK")
 
@@ -196,7 +208,9 @@ class ScriptLeases:
         assert lease.refreshed_entry is not None
         until = lease.refreshed_entry.remaining_ttl_ms - elapsed_ms - duration_ms
         changed = pack_header(lease.refreshed_entry.kind, lease.token, until)
-        return run_if_unchanged_command(lease.key, lease.identity, "SETRANGE", 0, changed)
+        return run_if_unchanged_command(
+            lease.key, lease.expected_value_prefix, "SETRANGE", 0, changed
+        )
 
 
 def run_if_unchanged_command(

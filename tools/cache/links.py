@@ -20,7 +20,7 @@ from ...node.client.channel import Channel, Command, PipelineReplies, Reply
 from ...slots.address import Address
 from .errors import ServerError
 from .tracking import KeyWatches
-from .transports import Transport, connect_unix, connected
+from .transports import Transport, connect_tcp, connect_unix
 
 if TYPE_CHECKING:
     from .memory import MemoryServer
@@ -29,7 +29,7 @@ _PING_INTERVAL_S: Final = 1.0
 #: The number of times to check for a reply after a ping. Counting checks instead of elapsed time
 #: lets a process that was suspended read what arrived in the meantime. A lost connection is
 #: detected within 3 seconds.
-PING_CHECKS: Final = 9
+PING_REPLY_CHECKS_MAX: Final = 9
 _PING_CHECK_INTERVAL_S: Final = 0.2
 _CONNECT_TIMEOUT_S: Final = 2.0
 _CONNECTION_ERRORS: Final = (OSError, anyio.ClosedResourceError)
@@ -48,13 +48,13 @@ class ConnectionSettings:
     database: int = 0
     tls: ssl.SSLContext | None = None
     #: An in-process server to use instead of connecting to the address.
-    memory: "MemoryServer | None" = None
+    in_process_server: "MemoryServer | None" = None
     #: Subscribe to this channel.
-    channel: bytes | None = None
+    pubsub_channel: bytes | None = None
     #: The Unix socket of the server that the URL names.
     socket_path: str | None = None
 
-    def commands(self) -> list[Command]:
+    def handshake_commands(self) -> list[Command]:
         """Return the handshake commands.
 
         Invalidation messages require RESP3. With OPTIN, they are only sent for keys that are read
@@ -64,8 +64,8 @@ class ConnectionSettings:
         commands: list[Command] = [["HELLO", 3, *auth_args], ["CLIENT", "TRACKING", "ON", "OPTIN"]]
         if self.database:
             commands.append(["SELECT", self.database])
-        if self.channel is not None:
-            commands.append(["SUBSCRIBE", self.channel])
+        if self.pubsub_channel is not None:
+            commands.append(["SUBSCRIBE", self.pubsub_channel])
         return commands
 
 
@@ -87,48 +87,48 @@ class ServerLink:
     ) -> None:
         self.address = address
         self._transport = wire
-        self._watches = watches
+        self._key_watches = watches
         self._max_ping_checks = max_ping_checks
-        self._channel = Channel()
+        self._resp_parser = Channel()
         self._requests: dict[int, _Request] = {}
         #: Requests to send as one batch, once the other tasks have had a chance to run.
         self._unsent: list[bytes] = []
         self._has_unsent = anyio.Event()
-        self._has_received = False
+        self._has_received_since_ping = False
         self.is_open = True
         #: Held during a WAIT, which blocks the connection.
-        self.wait_lock = anyio.Lock()
+        self.wait_command_lock = anyio.Lock()
         #: Whether the connection was closed because of a ping timeout. The server may just be slow.
         self.has_timed_out = False
 
     @classmethod
-    async def to(
+    async def connect(
         cls,
         address: Address,
         login: ConnectionSettings,
         watches: KeyWatches,
-        patience: int = PING_CHECKS,
+        max_ping_checks: int = PING_REPLY_CHECKS_MAX,
     ) -> "ServerLink":
         """Connect to a server. Raise LinkLostError on failure.
 
         `watches` is notified of changed keys. The connection is closed if a ping is still
-        unanswered after `patience` checks.
+        unanswered after `max_ping_checks` checks.
         """
-        if login.memory is not None:
-            return cls(address, login.memory.connect(), watches, patience)
+        if login.in_process_server is not None:
+            return cls(address, login.in_process_server.connect(), watches, max_ping_checks)
         try:
             with anyio.fail_after(_CONNECT_TIMEOUT_S):
                 if address == (login.socket_path, 0):
                     wire = await connect_unix(address.host)
                 else:
-                    wire = await connected(*address, login.tls)
+                    wire = await connect_tcp(*address, login.tls)
         except _CONNECTION_ERRORS as failure:
             raise LinkLostError from failure
-        return cls(address, wire, watches, patience)
+        return cls(address, wire, watches, max_ping_checks)
 
     async def handshake(self, login: ConnectionSettings) -> None:
         """Perform the handshake. Raise ServerError if the server rejects it."""
-        for reply in await self.call(*login.commands()):
+        for reply in await self.call(*login.handshake_commands()):
             if isinstance(reply, hiredis.ReplyError):
                 raise ServerError(f"the server rejected the connection: {reply}")
 
@@ -136,7 +136,7 @@ class ServerLink:
         """Send a pipeline and wait for its replies; raises LinkLostError."""
         if not self.is_open:
             raise LinkLostError
-        ticket, data = self._channel.send(*commands)
+        ticket, data = self._resp_parser.encode_pipeline(*commands)
         if self._requests:
             self._unsent.append(data)
             self._has_unsent.set()
@@ -154,7 +154,7 @@ class ServerLink:
         try:
             self._transport.send(data)
         except OSError:
-            self.end()
+            self.close()
 
     async def _send_batches(self) -> None:
         while True:
@@ -167,7 +167,7 @@ class ServerLink:
         try:
             await self._transport.drain()
         except _CONNECTION_ERRORS:
-            self.end()
+            self.close()
 
     async def run(self) -> None:
         """Receive replies until the connection breaks or is closed.
@@ -184,9 +184,9 @@ class ServerLink:
                 await self._receive()
                 tasks.cancel_scope.cancel()
         finally:
-            self.end()
+            self.close()
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Close the connection and stop `run`. Pending calls raise LinkLostError."""
         self.is_open = False
         self._transport.close()
@@ -201,10 +201,10 @@ class ServerLink:
                 if not data or not self.is_open:
                     # The connection was closed by either side.
                     return
-                self._has_received = True
-                for event in self._channel.receive(data):
+                self._has_received_since_ping = True
+                for event in self._resp_parser.receive(data):
                     if isinstance(event, PipelineReplies):
-                        request = self._requests.pop(event.ticket)
+                        request = self._requests.pop(event.pipeline_id)
                         request.replies = event.replies
                         request.done.set()
                     else:
@@ -216,14 +216,14 @@ class ServerLink:
     def _handle_push(self, parts: list[Reply]) -> None:
         match parts:
             case [b"invalidate", None]:
-                self._watches.changed(None)
+                self._key_watches.notify_changed(None)
             case [b"invalidate", [*keys]]:
                 for key in keys:
                     if isinstance(key, bytes):
-                        self._watches.changed(key)
+                        self._key_watches.notify_changed(key)
             case [b"message", _, bytes(text)]:
                 key, _, message = text.partition(b" ")
-                self._watches.changed(key, message)
+                self._key_watches.notify_changed(key, message)
             case _:
                 # Ignore other push messages, which a server is free to send.
                 return
@@ -231,18 +231,18 @@ class ServerLink:
     async def _monitor_liveness(self, tasks: anyio.abc.TaskGroup) -> None:
         while True:
             await anyio.sleep(_PING_INTERVAL_S)
-            self._has_received = False
+            self._has_received_since_ping = False
             tasks.start_soon(self._ping)
             for number in range(1, self._max_ping_checks + 1):
                 await anyio.sleep(_PING_CHECK_INTERVAL_S)
-                if self._has_received:
+                if self._has_received_since_ping:
                     break
-                if number == PING_CHECKS:
+                if number == PING_REPLY_CHECKS_MAX:
                     # Drop local copies now, since invalidations may already have been missed.
-                    self._watches.changed(None)
+                    self._key_watches.notify_changed(None)
             else:
                 self.has_timed_out = True
-                self.end()
+                self.close()
                 return
 
     async def _ping(self) -> None:

@@ -10,14 +10,14 @@ import msgspec
 from attrs import frozen
 
 from .batches import LoadBatcher
+from .cache_state import CacheState, LoopLocal
 from .callers import current_transaction
 from .entries import ABSENT, compress_payload
 from .errors import LOG, CacheError
 from .keys import KeyTemplate
-from .open_cache import LoopLocal, OpenCache
 from .overload_protection import LoadLimiter
 from .policy import CachePolicy, Stats
-from .single_flight import Load, SerializedResult
+from .single_flight import LoadCallbacks, SerializedResult
 from .values import Codec
 
 #: TTL jitter, so that values stored at the same time don't all expire at the same time.
@@ -32,7 +32,7 @@ class Call:
     key: bytes
     args: tuple[object, ...]
     kwargs: Mapping[str, object]
-    values: Mapping[str, object]
+    args_by_name: Mapping[str, object]
 
 
 class Loader:
@@ -40,7 +40,7 @@ class Loader:
 
     def __init__(
         self,
-        open_cache: OpenCache,
+        open_cache: CacheState,
         function: Callable[..., Awaitable[object]],
         codec: Codec,
         policy: CachePolicy,
@@ -48,38 +48,43 @@ class Loader:
         stats: Stats,
         group: str,
     ) -> None:
-        self._group = group
+        self._invalidation_group = group
         self._function = function
         self._policy = policy
-        self._tags = tags
+        self._tag_templates = tags
         self._stats = stats
         self._codec = codec
         self._has_warned = False
-        self._guard = LoopLocal(
+        self._load_limiter = LoopLocal(
             open_cache,
             lambda: LoadLimiter(
-                policy.loads, policy.failures, policy.retry_delay_ms / 1000, policy.is_down
+                policy.max_concurrent_loads,
+                policy.failure_threshold,
+                policy.retry_delay_ms / 1000,
+                policy.is_outage_error,
             ),
         )
-        self._batches = LoopLocal(open_cache, lambda: LoadBatcher(self._call_many, policy.is_down))
+        self._loop_batcher = LoopLocal(
+            open_cache, lambda: LoadBatcher(self._call_many, policy.is_outage_error)
+        )
         #: The function registered with `Cached.load_many`, if any.
         self.load_many: LoadMany | None = None
 
     @property
-    def batches(self) -> LoadBatcher | None:
+    def batcher(self) -> LoadBatcher | None:
         """The collector of batched loads, or None if there is no `load_many` function."""
         if self.load_many is None:
             return None
         if (transaction := current_transaction()) is None:
-            return self._batches.get()
-        if transaction.batches is None:
-            transaction.batches = LoadBatcher(self._call_many, self._policy.is_down)
-        return transaction.batches
+            return self._loop_batcher.get()
+        if transaction.batcher is None:
+            transaction.batcher = LoadBatcher(self._call_many, self._policy.is_outage_error)
+        return transaction.batcher
 
     async def _call_many(self, arguments: list[object]) -> Mapping[object, object]:
         assert self.load_many is not None
         try:
-            return await self._guard.get().call(partial(self.load_many, arguments))
+            return await self._load_limiter.get().call(partial(self.load_many, arguments))
         except Exception as failure:
             # With several arguments, the error doesn't identify which of them is absent.
             if len(arguments) == 1 and self._is_absent_error(failure):
@@ -88,7 +93,9 @@ class Loader:
 
     async def _call_one(self, call: Call) -> object:
         try:
-            return await self._guard.get().call(partial(self._function, *call.args, **call.kwargs))
+            return await self._load_limiter.get().call(
+                partial(self._function, *call.args, **call.kwargs)
+            )
         except Exception as failure:
             if self._is_absent_error(failure):
                 return ABSENT
@@ -96,23 +103,25 @@ class Loader:
 
     def _is_absent_error(self, error: Exception) -> bool:
         # An outage must never be cached as a missing row, even if `absent_if` matches it.
-        is_unknown = isinstance(error, CacheError) or self._policy.is_down(error)
-        return not is_unknown and self._policy.is_absent(error)
+        is_unknown = isinstance(error, CacheError) or self._policy.is_outage_error(error)
+        return not is_unknown and self._policy.is_not_found_error(error)
 
-    async def run(self, call: Call) -> object:
+    async def load_value(self, call: Call) -> object:
         """Load a value."""
         self._stats.loads += 1
         try:
-            if (batches := self.batches) is not None:
-                (argument,) = call.values.values()
+            if (batches := self.batcher) is not None:
+                (argument,) = call.args_by_name.values()
                 return await batches.load(argument)
             return await self._call_one(call)
         except Exception:
             self._stats.failed_loads += 1
             raise
 
-    def load(self, call: Call, run: Callable[[], Awaitable[object]]) -> Load:
-        """Return a `Load` that obtains a value from `run` and serializes it for storage."""
+    def make_load_function(self, call: Call, run: Callable[[], Awaitable[object]]) -> LoadCallbacks:
+        """Return a `LoadCallbacks` that obtains a value from `run` and serializes it for
+        storage.
+        """
         loaded: object = None
         payload = b""
 
@@ -124,24 +133,31 @@ class Loader:
             payload = self._codec.encode(loaded)
             return self._round_tripped(loaded, payload)
 
-        return Load(
+        return LoadCallbacks(
             get,
             lambda: self._storable_result(call, loaded, payload),
             self._policy.retry_delay_ms,
-            self._group,
+            self._invalidation_group,
         )
 
     async def _storable_result(self, call: Call, value: object, payload: bytes) -> SerializedResult:
-        values = {**call.values, "result": value}
+        values = {**call.args_by_name, "result": value}
         if value is ABSENT:
-            tags = [tag.render(values) for tag in self._tags if "result" not in tag.names]
+            tags = [
+                tag.render(values)
+                for tag in self._tag_templates
+                if "result" not in tag.argument_names
+            ]
             return SerializedResult(
                 msgspec.msgpack.encode(None), self._policy.absent_ttl_ms, 0, tags
             )
-        tags = [tag.render(values) for tag in self._tags]
-        if self._policy.compress is not None and len(payload) >= self._policy.compress:
+        tags = [tag.render(values) for tag in self._tag_templates]
+        if (
+            self._policy.compress_min_bytes is not None
+            and len(payload) >= self._policy.compress_min_bytes
+        ):
             payload = await anyio.to_thread.run_sync(compress_payload, payload)
-        ttl_ms = round(self._policy.ttl_ms(value) * (1 - _TTL_JITTER * random.random()))
+        ttl_ms = round(self._policy.ttl_ms_of(value) * (1 - _TTL_JITTER * random.random()))
         return SerializedResult(payload, ttl_ms, self._policy.stale_ms, tags)
 
     def _round_tripped(self, value: object, payload: bytes) -> object:
@@ -155,8 +171,10 @@ class Loader:
             )
             return value
         # Types that need custom hooks may not implement equality.
-        if not (self._has_warned or codec.has_hooks or _is_same(stored, value)):
-            if not _is_same(codec.decode(codec.encode(stored)), stored):
+        if not (
+            self._has_warned or codec.has_custom_encoder or _is_equal_or_same_repr(stored, value)
+        ):
+            if not _is_equal_or_same_repr(codec.decode(codec.encode(stored)), stored):
                 raise codec.cannot_store_error(
                     "the value changes each time it is validated",
                     "make its validators return already valid values unchanged",
@@ -173,6 +191,6 @@ class Loader:
             LOG.warning("%s returns %s", self._codec.function_name, description)
 
 
-def _is_same(one: object, other: object) -> bool:
+def _is_equal_or_same_repr(one: object, other: object) -> bool:
     # Compare the reprs as well, since NaN isn't equal to itself.
     return one == other or repr(one) == repr(other)

@@ -14,10 +14,10 @@ import anyio
 from attrs import define, field
 
 from ...node.client.channel import Command, Reply
+from .cache_state import CacheState
 from .errors import LOG, CacheError, LockLostError, LockTimeoutError, ServerError, UnavailableError
 from .leases import run_if_unchanged_command
-from .open_cache import OpenCache
-from .servers import SUBSCRIBE_PURPOSE
+from .servers import SUBSCRIBE_LINK_NAME
 from .store import new_token, wait_for_change
 
 #: A fencing token is the time in microseconds, or the previous token plus one if the clock went
@@ -86,38 +86,38 @@ _LEASE_SAFETY_MARGIN: Final = 0.1
 class _LockLease:
     """One client's claim on a lock, either held or queued."""
 
-    open_cache: OpenCache
+    cache_state: CacheState
     #: The keys of the lock, its last fencing token, and its queue.
     keys: tuple[bytes, bytes, bytes]
     duration_ms: int
     token: bytes = field(init=False)
     #: The scope of the protected block. Its deadline precedes the lease's, and renewals extend it.
-    block: anyio.CancelScope = field(factory=anyio.CancelScope)
+    critical_section_scope: anyio.CancelScope = field(factory=anyio.CancelScope)
     renewal_scope: anyio.CancelScope = field(factory=anyio.CancelScope)
     #: True from when the lock is acquired until the release starts.
     is_held: bool = False
 
     def __attrs_post_init__(self) -> None:
-        channel = self.open_cache.store.watches.channel
+        channel = self.cache_state.store.key_watches.pubsub_channel
         self.token = b"%b:%b:%d" % (channel, new_token().hex().encode(), self.duration_ms)
 
-    def begin(self, granted_at: float) -> float:
+    def start_offset(self, granted_at: float) -> float:
         """Set the deadline of the block, and return it."""
-        self.block.deadline = deadline = granted_at + self.duration_ms / 1000 * (
+        self.critical_section_scope.deadline = deadline = granted_at + self.duration_ms / 1000 * (
             1 - _LEASE_SAFETY_MARGIN
         )
         return deadline
 
-    async def acquire(self, replicas: int, patience_s: float) -> int:
+    async def acquire(self, replicas: int, timeout_s: float) -> int:
         """Wait for the lock and return the fencing token. Raise LockTimeoutError on timeout."""
-        deadline = anyio.current_time() + patience_s
+        deadline = anyio.current_time() + timeout_s
         while True:
-            watch = self.open_cache.store.watches.on(self.token)
+            watch = self.cache_state.store.key_watches.watch_key(self.token)
             requested_at = anyio.current_time()
             reply = await self._run_script(ACQUIRE_SCRIPT, replicas)
             match reply:
                 case bytes(fence) if fence.isdigit():
-                    self.begin(requested_at)
+                    self.start_offset(requested_at)
                     return int(fence)
                 case [int(lease_remaining_ms), bytes(time)] if time.isdigit():
                     pause_ms = (
@@ -127,7 +127,7 @@ class _LockLease:
                     )
                     timeout_remaining_ms = max(0, 1000 * (deadline - requested_at))
                     await wait_for_change(watch, min(pause_ms, timeout_remaining_ms))
-                    if watch.is_current and anyio.current_time() >= deadline:
+                    if watch.is_unchanged and anyio.current_time() >= deadline:
                         raise LockTimeoutError
                 case _:
                     raise ServerError(f"unexpected reply to a lock request: {reply!r}")
@@ -135,7 +135,7 @@ class _LockLease:
                 # The message may have been delayed, but its token shows when the lease started.
                 waited_s = (int(watch.message) - int(time)) / 1e6
                 now = anyio.current_time()
-                if waited_s > 0 and now < self.begin(min(requested_at + waited_s, now)):
+                if waited_s > 0 and now < self.start_offset(min(requested_at + waited_s, now)):
                     return int(watch.message)
 
     async def renew(self) -> None:
@@ -143,16 +143,19 @@ class _LockLease:
         key = self.keys[0]
         command = run_if_unchanged_command(key, self.token, "PEXPIRE", self.duration_ms)
         with self.renewal_scope:
-            while not self.block.cancel_called:
+            while not self.critical_section_scope.cancel_called:
                 await anyio.sleep(self.duration_ms / 1000 / _RENEWALS_PER_LEASE)
                 if not self.is_held:
                     continue
                 requested_at = anyio.current_time()
                 try:
-                    if await self.open_cache.store.call(key, command, use=SUBSCRIBE_PURPOSE) == 1:
-                        self.begin(requested_at)
+                    if (
+                        await self.cache_state.store.call(key, command, use=SUBSCRIBE_LINK_NAME)
+                        == 1
+                    ):
+                        self.start_offset(requested_at)
                     elif self.is_held:
-                        self.block.cancel()
+                        self.critical_section_scope.cancel()
                 except CacheError as failure:
                     LOG.warning("failed to renew %s: %s", key.decode(), failure)
 
@@ -161,7 +164,7 @@ class _LockLease:
         self.is_held = False
         try:
             if not await self._try_release():
-                self.open_cache.start(self.retry_release)
+                self.cache_state.start_background_task(self.retry_release)
         finally:
             # Do this last, to avoid delaying the release that other clients are waiting for.
             self.renewal_scope.cancel()
@@ -169,10 +172,10 @@ class _LockLease:
     async def retry_release(self) -> None:
         """Retry the release until the server responds. It may grant the lock in the meantime."""
         pause_ms = _RELEASE_RETRY_MS
-        watch = self.open_cache.store.watches.on(self.token)
+        watch = self.cache_state.store.key_watches.watch_key(self.token)
         while True:
             await wait_for_change(watch, pause_ms)
-            watch = self.open_cache.store.watches.on(self.token)
+            watch = self.cache_state.store.key_watches.watch_key(self.token)
             if await self._try_release():
                 return
             pause_ms *= 2
@@ -193,8 +196,8 @@ class _LockLease:
         """Run a script shielded from cancellation, which could otherwise orphan the lock."""
         key = self.keys[0]
         command: Command = ["EVAL", script, len(self.keys), *self.keys, self.token]
-        return await self.open_cache.store.call(
-            key, command, replicas=replicas, use=SUBSCRIBE_PURPOSE, shield=True
+        return await self.cache_state.store.call(
+            key, command, replicas=replicas, use=SUBSCRIBE_LINK_NAME, shield=True
         )
 
 
@@ -210,13 +213,13 @@ def lock_keys(name: str, prefix: str = "") -> tuple[bytes, bytes, bytes]:
 
 @asynccontextmanager
 async def hold_lock(
-    open_cache: OpenCache, name: str, lease_ms: int, timeout_ms: int | None, replicas: int = 0
+    open_cache: CacheState, name: str, lease_ms: int, timeout_ms: int | None, replicas: int = 0
 ) -> AsyncIterator[int]:
     """Hold a lock; see `Cache.lock`."""
     lease = _LockLease(open_cache, lock_keys(name, open_cache.options.prefix), lease_ms)
     timeout_s = math.inf if timeout_ms is None else timeout_ms / 1000
     # Start the renewal task now, so that there is no setup delay once the lock is granted.
-    open_cache.start(lease.renew)
+    open_cache.start_background_task(lease.renew)
     try:
         fence = await lease.acquire(replicas, timeout_s)
     except LockTimeoutError:
@@ -225,23 +228,23 @@ async def hold_lock(
     except UnavailableError:
         lease.renewal_scope.cancel()
         # Release in the background, to avoid waiting again for an unresponsive server.
-        open_cache.start(lease.retry_release)
+        open_cache.start_background_task(lease.retry_release)
         raise
     except BaseException:
         await lease.release()
         raise
     try:
-        with lease.block:
+        with lease.critical_section_scope:
             lease.is_held = True
             yield fence
     finally:
         await lease.release()
-    if lease.block.cancel_called:
+    if lease.critical_section_scope.cancel_called:
         raise LockLostError(f"the lock {name!r} was lost: another client may now hold it")
 
 
 async def run_once_per_interval(
-    open_cache: OpenCache, name: str, interval_ms: int, work: Callable[[], Awaitable[None]]
+    open_cache: CacheState, name: str, interval_ms: int, work: Callable[[], Awaitable[None]]
 ) -> None:
     """Run `work` once per interval, in whichever process claims the interval first."""
     key = open_cache.options.key(f"turn:{name}")

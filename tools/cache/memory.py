@@ -51,7 +51,7 @@ class MemoryServer:
     def connect(self) -> "MemoryTransport":
         """Open a connection."""
         with _LOCK:
-            session = self._machine.connect("memory:0", "memory:0")
+            session = self._machine.connect_client("memory:0", "memory:0")
             wire = self._transports[session] = MemoryTransport(self, session)
         return wire
 
@@ -68,22 +68,22 @@ class MemoryServer:
         """Serve a request."""
         with _LOCK:
             update_clock(self._machine.clock)
-            self._transports[session].add(self._machine.receive(session, data))
+            self._transports[session].queue_incoming(self._machine.process_input(session, data))
             self._deliver_push_messages()
 
     def _deliver_push_messages(self) -> None:
         """Deliver push messages: invalidations of tracked keys and Pub/Sub messages."""
         clients = self._machine.clients
-        while clients.awake:
+        while clients.ready_sessions:
             for session in clients.pop_ready_sessions():
                 if session in self._transports:
-                    self._transports[session].add(self._machine.proceed(session))
+                    self._transports[session].queue_incoming(self._machine.run_backlog(session))
 
     def disconnect(self, session: Session) -> None:
         """Close a connection."""
         with _LOCK:
             if self._transports.pop(session, None) is not None:
-                self._machine.disconnect(session)
+                self._machine.disconnect_client(session)
                 self._deliver_push_messages()
 
 
@@ -98,7 +98,7 @@ class MemoryTransport:
         self._is_open = True
         self._loop = current_loop()
 
-    def add(self, data: bytes) -> None:
+    def queue_incoming(self, data: bytes) -> None:
         """Queue data that the node has sent to the client."""
         if data:
             self._incoming += data

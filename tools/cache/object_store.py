@@ -18,11 +18,11 @@ from urllib.parse import quote
 from ...node.client.channel import Command, Reply
 from .batches import map_concurrently
 from .blocking import BackgroundLoop
+from .cache_state import CacheState
 from .errors import LOG, ServerError
 from .keys import escape_glob
 from .leases import run_if_unchanged_command
-from .open_cache import OpenCache
-from .servers import AtMostOnce, parse_url
+from .servers import NonIdempotentCommand, parse_url
 from .store import StoreOptions
 
 Secret = str | bytes
@@ -38,7 +38,7 @@ return redis.call('GET', KEYS[1])
 _PERSIST_SCRIPT: Final = "redis.call('PERSIST', KEYS[1]) return redis.call('EXISTS', KEYS[1])"
 
 
-def namespace(framework: str, prefix: str) -> str:
+def key_namespace(framework: str, prefix: str) -> str:
     """Return a name for `ObjectStore` whose keys can't be mistaken for those of another prefix."""
     return f"{framework}:{quote(prefix)}"
 
@@ -69,37 +69,39 @@ class ObjectStore:
         """
         if not secret:
             raise ValueError("set SECRET_KEY: cached objects are signed with it")
-        self._secrets = [
+        self._signing_secrets = [
             blake2b(text.encode() if isinstance(text, str) else text, digest_size=32).digest()
             for text in (secret, *fallbacks)
         ]
         self._has_warned = False
-        self._name = name
+        self._key_prefix = name
         self._fails_fast = fails_fast
         for url in urls or ("",):
             parse_url(url)
-        self._opened = OpenCache(StoreOptions({tuple(urls): 1.0}, timeout_s))
-        self._loop = BackgroundLoop(self._opened)
+        self._cache_state = CacheState(StoreOptions({tuple(urls): 1.0}, timeout_s))
+        self._loop = BackgroundLoop(self._cache_state)
 
     def get(self, key: str, default: Any = None) -> Any:
         """Return the stored object, or `default`."""
-        return self._decoded(key, self._loop.call(self._read, key), default)
+        return self._verify_and_unpickle(key, self._loop.call(self._read, key), default)
 
     def get_many(self, keys: Sequence[str]) -> dict[str, Any]:
         """Return a dict of the given keys that exist, with their objects."""
         found = self._loop.call(map_concurrently, keys, self._read)
-        objects = {key: self._decoded(key, data, _MISSING) for key, data in found.items()}
+        objects = {
+            key: self._verify_and_unpickle(key, data, _MISSING) for key, data in found.items()
+        }
         return {key: value for key, value in objects.items() if value is not _MISSING}
 
     def set(self, key: str, value: Any, timeout_s: float | None, *, only_new: bool = False) -> bool:
         """Store an object, and return whether it was stored."""
         if only_new:
-            return self._set_new(key, value, timeout_s)
-        return self._loop.call(self._set, key, self._encoded(key, value), timeout_s)
+            return self._set_if_missing(key, value, timeout_s)
+        return self._loop.call(self._set, key, self._pickle_and_sign(key, value), timeout_s)
 
     def set_many(self, objects: Mapping[str, Any], timeout_s: float | None) -> None:
         """Store several objects, with pipelined requests."""
-        data = {key: self._encoded(key, value) for key, value in objects.items()}
+        data = {key: self._pickle_and_sign(key, value) for key, value in objects.items()}
         self._loop.call(map_concurrently, data, lambda key: self._set(key, data[key], timeout_s))
 
     async def _set(self, key: str, data: bytes, timeout_s: float | None) -> bool:
@@ -109,21 +111,29 @@ class ObjectStore:
             await self._call(key, lambda name: ["SET", name, data, *expiry])
         return True
 
-    def _set_new(self, key: str, value: Any, timeout_s: float | None) -> bool:
+    def _set_if_missing(self, key: str, value: Any, timeout_s: float | None) -> bool:
         if (expiry := _set_expiry_args(timeout_s)) is None:
             return self.get(key, _MISSING) is _MISSING
-        data = self._encoded(key, value)
+        data = self._pickle_and_sign(key, value)
         # A repetition would find its own value, and report that nothing was stored.
-        if self._run(key, lambda name: AtMostOnce(["SET", name, data, "NX", *expiry])) is not None:
+        if (
+            self._call_blocking(
+                key, lambda name: NonIdempotentCommand(["SET", name, data, "NX", *expiry])
+            )
+            is not None
+        ):
             return True
         # The key exists. If its value is unreadable, treat it as missing and overwrite it.
-        found = self._run(key, lambda name: ["GET", name])
-        if not isinstance(found, bytes) or self._decoded(key, found, _MISSING) is not _MISSING:
+        found = self._call_blocking(key, lambda name: ["GET", name])
+        if (
+            not isinstance(found, bytes)
+            or self._verify_and_unpickle(key, found, _MISSING) is not _MISSING
+        ):
             return False
         return (
-            self._run(
+            self._call_blocking(
                 key,
-                lambda name: AtMostOnce(
+                lambda name: NonIdempotentCommand(
                     run_if_unchanged_command(name, found, "SET", data, *expiry)
                 ),
             )
@@ -133,17 +143,19 @@ class ObjectStore:
     def touch(self, key: str, timeout_s: float | None) -> bool:
         """Set a new TTL for a key. Return False if it doesn't exist."""
         if timeout_s is None:
-            return self._run(key, lambda name: ["EVAL", _PERSIST_SCRIPT, 1, name]) == 1
-        return self._run(key, lambda name: ["PEXPIRE", name, round(timeout_s * 1000)]) == 1
+            return self._call_blocking(key, lambda name: ["EVAL", _PERSIST_SCRIPT, 1, name]) == 1
+        return (
+            self._call_blocking(key, lambda name: ["PEXPIRE", name, round(timeout_s * 1000)]) == 1
+        )
 
-    def left_ms(self, key: str) -> int | None:
+    def remaining_ttl_ms(self, key: str) -> int | None:
         """Return a key's remaining TTL: 0 if it doesn't exist, and None if it never expires."""
-        found = self._run(key, lambda name: ["PTTL", name])
+        found = self._call_blocking(key, lambda name: ["PTTL", name])
         return None if found == -1 else max(0, found if isinstance(found, int) else 0)
 
     def delete(self, key: str) -> bool:
         """Delete a key, and return whether it existed."""
-        return self._run(key, lambda name: ["DEL", name]) == 1
+        return self._call_blocking(key, lambda name: ["DEL", name]) == 1
 
     def delete_many(self, keys: Iterable[str]) -> None:
         """Delete several keys, with pipelined requests."""
@@ -151,20 +163,20 @@ class ObjectStore:
             map_concurrently, keys, lambda key: self._call(key, lambda name: ["DEL", name])
         )
 
-    def change_if(self, key: str, token: int, command: str, *arguments: int) -> bool:
+    def run_if_holds_token(self, key: str, token: int, command: str, *arguments: int) -> bool:
         """Run a command on a key if it holds `token`, a number of a fixed length."""
         return (
-            self._run(
+            self._call_blocking(
                 key, lambda name: run_if_unchanged_command(name, b"%d" % token, command, *arguments)
             )
             == 1
         )
 
-    def add(self, key: str, count: int) -> int | None:
+    def increment(self, key: str, count: int) -> int | None:
         """Increment an integer and return the result, or None if the key doesn't exist."""
         try:
-            reply = self._run(
-                key, lambda name: AtMostOnce(["EVAL", _INCREMENT_SCRIPT, 1, name, count])
+            reply = self._call_blocking(
+                key, lambda name: NonIdempotentCommand(["EVAL", _INCREMENT_SCRIPT, 1, name, count])
             )
         except ServerError as failure:
             if "not an integer" not in str(failure):
@@ -192,7 +204,7 @@ class ObjectStore:
         """Delete the keys that match a glob-style pattern, and return their number."""
 
         async def delete() -> int:
-            count, store = 0, self._opened.store
+            count, store = 0, self._cache_state.store
             async with aclosing(self._scan(pattern)) as batches:
                 async for keys in batches:
                     replies = await map_concurrently(
@@ -208,28 +220,28 @@ class ObjectStore:
         self.delete_matching("*")
 
     def _scan(self, pattern: str) -> AsyncGenerator[list[bytes], None]:
-        return self._opened.store.scan(f"{escape_glob(self._name)}:{pattern}")
+        return self._cache_state.store.scan(f"{escape_glob(self._key_prefix)}:{pattern}")
 
     def _key(self, key: str) -> bytes:
-        return f"{self._name}:{key}".encode()
+        return f"{self._key_prefix}:{key}".encode()
 
-    def _run(self, key: str, command: Callable[[bytes], Command]) -> Reply:
+    def _call_blocking(self, key: str, command: Callable[[bytes], Command]) -> Reply:
         return self._loop.call(self._call, key, command)
 
     async def _call(self, key: str, command: Callable[[bytes], Command]) -> Reply:
-        name, store = self._key(key), self._opened.store
+        name, store = self._key(key), self._cache_state.store
         return await (store.call_fail_fast if self._fails_fast else store.call)(name, command(name))
 
     async def _read(self, key: str) -> Reply:
         return await self._call(key, lambda name: ["GET", name])
 
-    def _encoded(self, key: str, value: Any) -> bytes:
+    def _pickle_and_sign(self, key: str, value: Any) -> bytes:
         if type(value) is int:
             return b"%d" % value
         data = pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
-        return self._signature(key, data, self._secrets[0]) + data
+        return self._signature(key, data, self._signing_secrets[0]) + data
 
-    def _decoded(self, key: str, data: Reply, default: Any) -> Any:
+    def _verify_and_unpickle(self, key: str, data: Reply, default: Any) -> Any:
         """Return the decoded object, or `default` if it's missing or its signature is invalid."""
         if not isinstance(data, bytes):
             return default
@@ -237,14 +249,15 @@ class ObjectStore:
             return int(data)
         signature, data = data[:_SIGNATURE_BYTES], data[_SIGNATURE_BYTES:]
         if any(
-            compare_digest(signature, self._signature(key, data, each)) for each in self._secrets
+            compare_digest(signature, self._signature(key, data, each))
+            for each in self._signing_secrets
         ):
             return pickle.loads(data)
         if not self._has_warned:
             self._has_warned = True
             LOG.warning(
                 "ignoring objects in %r that are unsigned or signed with a different SECRET_KEY",
-                self._name,
+                self._key_prefix,
             )
         return default
 
@@ -254,7 +267,7 @@ class ObjectStore:
 
 
 @cache
-def shared(
+def shared_object_store(
     urls: tuple[str, ...],
     name: str,
     secret: Secret | None,

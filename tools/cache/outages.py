@@ -35,7 +35,7 @@ _OUTAGE_SQLITE_ERRORS: Final = ("SQLITE_BUSY", "SQLITE_CANTOPEN", "SQLITE_IOERR"
 #: Too many connections, shutdown, two timeouts, and the client library's connection errors.
 _OUTAGE_MYSQL_CODES: Final = (1040, 1053, 1205, 3024, 2002, 2003, 2005, 2006, 2013, 2055)
 #: Limits recursion, since `__cause__` chains can contain cycles.
-_DEPTH_MAX: Final = 10
+_CAUSE_CHAIN_DEPTH_MAX: Final = 10
 
 
 def exception_matcher(option: str, errors: ExceptionFilter) -> Callable[[Exception], bool]:
@@ -55,7 +55,7 @@ def with_builtin_outages(is_down: Callable[[Exception], bool]) -> Callable[[Exce
 
 def is_outage(error: object, depth: int = 0) -> bool:
     """Return whether an exception is, or was caused by, a timeout or a connection error."""
-    if not isinstance(error, BaseException) or depth > _DEPTH_MAX:
+    if not isinstance(error, BaseException) or depth > _CAUSE_CHAIN_DEPTH_MAX:
         return False
     if isinstance(error, BaseExceptionGroup):
         return any(is_outage(each, depth + 1) for each in error.exceptions)

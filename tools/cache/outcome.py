@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 
 @define(eq=False)
-class Outcome(Generic[T]):
+class SharedResult(Generic[T]):
     """A result or an exception, available once `done` is set."""
 
     done: anyio.Event = field(factory=anyio.Event)

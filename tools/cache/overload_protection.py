@@ -22,7 +22,7 @@ class CircuitBreaker:
     """A circuit breaker: after `limit` consecutive failures, it allows one attempt per pause."""
 
     def __init__(self, limit: int, pause_s: float) -> None:
-        self._limit = limit
+        self._failure_threshold = limit
         self._pause_s = pause_s
         self._failures = 0
         self._next_attempt_at = 0.0
@@ -31,17 +31,17 @@ class CircuitBreaker:
         """Return whether an attempt is allowed. While paused, this uses up the one
         trial attempt.
         """
-        if self._failures < self._limit:
+        if self._failures < self._failure_threshold:
             return True
         if now < self._next_attempt_at:
             return False
         self._next_attempt_at = now + self._pause_s
         return True
 
-    def note(self, now: float, *, has_failed: bool) -> None:
+    def record_attempt(self, now: float, *, has_failed: bool) -> None:
         """Record the result of an attempt."""
         self._failures = self._failures + 1 if has_failed else 0
-        if self._failures == self._limit:
+        if self._failures == self._failure_threshold:
             self._next_attempt_at = now + self._pause_s
 
 
@@ -49,32 +49,32 @@ class CircuitBreaker:
 class _Permit:
     """The semaphore permit of a running load."""
 
-    places: anyio.Semaphore
+    semaphore: anyio.Semaphore
     is_held: bool = True
     is_closed: bool = False
     #: The number of other cached values that the load is waiting for.
-    waits: int = 0
+    nested_wait_count: int = 0
 
     async def release_while(self, function: Callable[[], Awaitable[R]]) -> R:
         """Release the permit while awaiting `function`, then reacquire it."""
-        self.waits += 1
+        self.nested_wait_count += 1
         self._release()
         try:
             return await function()
         finally:
-            self.waits -= 1
+            self.nested_wait_count -= 1
             await self._reacquire()
 
     async def _reacquire(self) -> None:
         if self._should_reacquire():
-            await self.places.acquire()
+            await self.semaphore.acquire()
             if self._should_reacquire():
                 self.is_held = True
             else:
-                self.places.release()
+                self.semaphore.release()
 
     def _should_reacquire(self) -> bool:
-        return not (self.is_held or self.is_closed or self.waits)
+        return not (self.is_held or self.is_closed or self.nested_wait_count)
 
     def close(self) -> None:
         """Release the permit permanently. Tasks that the load started may still be running."""
@@ -84,7 +84,7 @@ class _Permit:
     def _release(self) -> None:
         if self.is_held:
             self.is_held = False
-            self.places.release()
+            self.semaphore.release()
 
 
 #: The permit of the load that is making the current call, if any.
@@ -115,9 +115,9 @@ class LoadLimiter:
                 result = await function()
             except Exception as failure:
                 # Any error other than an outage shows that the database is responding.
-                self._breaker.note(monotonic(), has_failed=self._is_outage(failure))
+                self._breaker.record_attempt(monotonic(), has_failed=self._is_outage(failure))
                 raise
-            self._breaker.note(monotonic(), has_failed=False)
+            self._breaker.record_attempt(monotonic(), has_failed=False)
             return result
 
 

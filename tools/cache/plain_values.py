@@ -5,9 +5,9 @@ from typing import Any
 
 import msgspec
 
+from .cache_state import CacheState
 from .entries import ABSENT, EntryBody, EntryKind, pack_entry
 from .errors import UnavailableError
-from .open_cache import OpenCache
 from .store import new_token
 from .values import Codec
 
@@ -31,7 +31,7 @@ def _encode_pydantic_model(value: object) -> msgspec.Raw:
     return msgspec.Raw(_codec_for_type(kind).encode(value))
 
 
-async def read_value(open_cache: OpenCache, name: str, default: object, declared: Any) -> Any:
+async def read_value(open_cache: CacheState, name: str, default: object, declared: Any) -> Any:
     """Return the value of a key, or `default` if there is no fresh value of the declared type."""
     store, key, codec = open_cache.store, open_cache.options.key(name), _codec_for_type(declared)
     try:
@@ -39,7 +39,7 @@ async def read_value(open_cache: OpenCache, name: str, default: object, declared
         if (
             entry is None
             or entry.kind not in (EntryKind.VALUE, EntryKind.ABSENT)
-            or entry.fresh_ms <= 0
+            or entry.remaining_fresh_ms <= 0
         ):
             return default
         for tag, generation in entry.body.tags.items():
@@ -50,7 +50,7 @@ async def read_value(open_cache: OpenCache, name: str, default: object, declared
         return default
 
 
-async def write_value(open_cache: OpenCache, name: str, value: object, ttl_ms: int) -> None:
+async def write_value(open_cache: CacheState, name: str, value: object, ttl_ms: int) -> None:
     """Store a value in the format that cached functions use."""
     key = open_cache.options.key(name)
     if not ttl_ms:

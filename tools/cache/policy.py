@@ -29,7 +29,7 @@ _METRICS: Final = (
 )
 
 
-class Tuning(TypedDict, total=False):
+class AdvancedCacheOptions(TypedDict, total=False):
     """The keyword arguments of `Cache.of` that most functions don't need.
 
     absent_ttl: how long to cache `ABSENT` results (negative caching). Defaults to 30 s.
@@ -71,7 +71,7 @@ class CachePolicy:
     """How long values are kept, and how long callers wait. All times in milliseconds."""
 
     #: Returns the TTL for a given value.
-    ttl_ms: Callable[[Any], int]
+    ttl_ms_of: Callable[[Any], int]
     stale_ms: int
     absent_ttl_ms: int
     soft_timeout_ms: int
@@ -79,44 +79,54 @@ class CachePolicy:
     retry_delay_ms: int
     early_refresh_factor: float
     #: The maximum numbers of concurrent loads in this process, and of consecutive failures.
-    loads: int
-    failures: int
+    max_concurrent_loads: int
+    failure_threshold: int
     #: Predicates for whether a loader's exception means "not found" or an outage.
-    is_absent: Callable[[Exception], bool]
-    is_down: Callable[[Exception], bool]
+    is_not_found_error: Callable[[Exception], bool]
+    is_outage_error: Callable[[Exception], bool]
     #: The minimum size in bytes of values to compress.
-    compress: int | None
+    compress_min_bytes: int | None
     #: Local copies are kept only of the keys that a node reports as hot.
-    copies_only_hot_keys: bool = False
+    local_caches_only_hot_keys: bool = False
 
 
 def make_policy(
     ttl: Duration | Callable[[Any], Duration],
     stale: Duration,
     absent_if: ExceptionFilter,
-    tuning: Tuning,
+    tuning: AdvancedCacheOptions,
     *,
     copies_only_hot: bool,
 ) -> CachePolicy:
     """Validate the arguments of `Cache.of`, and fill in the defaults."""
-    for name in tuning.keys() - Tuning.__optional_keys__:
-        known = ["key", "ttl", "stale", "tags", "local_ttl", "absent_if", *Tuning.__annotations__]
+    for name in tuning.keys() - AdvancedCacheOptions.__optional_keys__:
+        known = [
+            "key",
+            "ttl",
+            "stale",
+            "tags",
+            "local_ttl",
+            "absent_if",
+            *AdvancedCacheOptions.__annotations__,
+        ]
         hint = "".join(f"; did you mean {each!r}?" for each in get_close_matches(name, known, 1))
         raise TypeError(f"`Cache.of` has no option {name!r}{hint}")
     return CachePolicy(
-        ttl_ms=ttl_function(require_ttl(ttl)),
+        ttl_ms_of=ttl_function(require_ttl(ttl)),
         stale_ms=duration_to_ms(stale),
         absent_ttl_ms=duration_to_ms(tuning.get("absent_ttl", "30s")),
         soft_timeout_ms=duration_to_ms(tuning.get("soft_timeout", "100ms")),
         hard_timeout_ms=duration_to_ms(tuning.get("hard_timeout", "30s")),
         retry_delay_ms=duration_to_ms(tuning.get("retry_delay", "1s")),
         early_refresh_factor=tuning.get("early_refresh", 1.0),
-        loads=tuning.get("max_concurrent_loads", 100),
-        failures=tuning.get("failure_threshold", 10),
-        is_absent=exception_matcher("absent_if", absent_if),
-        is_down=with_builtin_outages(exception_matcher("outage_if", tuning.get("outage_if", ()))),
-        compress=tuning.get("compress_min_bytes"),
-        copies_only_hot_keys=copies_only_hot,
+        max_concurrent_loads=tuning.get("max_concurrent_loads", 100),
+        failure_threshold=tuning.get("failure_threshold", 10),
+        is_not_found_error=exception_matcher("absent_if", absent_if),
+        is_outage_error=with_builtin_outages(
+            exception_matcher("outage_if", tuning.get("outage_if", ()))
+        ),
+        compress_min_bytes=tuning.get("compress_min_bytes"),
+        local_caches_only_hot_keys=copies_only_hot,
     )
 
 
@@ -155,4 +165,4 @@ def metrics_text(functions: Iterable[tuple[str, Stats]]) -> str:
     for template, stats in functions:
         for attribute, name, doc in _METRICS:
             page.add(name, doc, f"{getattr(stats, attribute):.9g}", key=template)
-    return page.text()
+    return page.render()

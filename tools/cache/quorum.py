@@ -16,15 +16,15 @@ from ...node.client.nodes import parse_info_fields
 class ReplicationPosition:
     """A node's replication position at the time of its reply."""
 
-    history: str
+    replication_id: str
     previous_replication_id: str
     offset: int
 
     def is_up_to_date_with(self, other: "ReplicationPosition") -> bool:
         """Return whether this node is at least as up to date as the other."""
-        if self.history == other.history:
+        if self.replication_id == other.replication_id:
             return self.offset >= other.offset
-        return self.previous_replication_id == other.history
+        return self.previous_replication_id == other.replication_id
 
 
 def parse_position_untrusted(info: Reply) -> ReplicationPosition:
@@ -38,7 +38,7 @@ def parse_position_untrusted(info: Reply) -> ReplicationPosition:
         raise ValueError(f"INFO replication is missing {missing}") from None
 
 
-def newest_replies_untrusted(answers: Sequence[Sequence[Reply]]) -> Sequence[Reply] | None:
+def newest_node_replies_untrusted(answers: Sequence[Sequence[Reply]]) -> Sequence[Reply] | None:
     """Return the replies of the most up-to-date node, or None if the histories are unrelated.
 
     Each answer starts with the reply to INFO replication. The remaining replies were read after it,

@@ -12,9 +12,9 @@ from attrs import frozen
 
 from ...node.client.channel import Command, Reply
 from ...node.sources.durations import duration_to_ms
+from .cache_state import CacheState
 from .errors import UnsupportedError
-from .open_cache import OpenCache
-from .servers import AtMostOnce
+from .servers import NonIdempotentCommand
 
 Algorithm = Literal["smooth", "fixed", "sliding"]
 
@@ -115,7 +115,7 @@ class RateLimit:
     """A rate limiter, as returned by `Cache.rate_limit`: `result = await limiter(user_id)`."""
 
     def __init__(
-        self, open_cache: OpenCache, name: str, rate: str, algorithm: Algorithm, burst: int | None
+        self, open_cache: CacheState, name: str, rate: str, algorithm: Algorithm, burst: int | None
     ) -> None:
         if algorithm not in RATE_LIMIT_SCRIPTS:
             raise ValueError(
@@ -123,7 +123,7 @@ class RateLimit:
             )
         if burst is not None and (algorithm != "smooth" or burst < 1):
             raise ValueError("`burst` must be at least 1, and requires the 'smooth' algorithm")
-        self._open_cache = open_cache
+        self._cache_state = open_cache
         self._name = name
         self._algorithm: Algorithm = algorithm
         self._count, self._period_ms = parse_rate(rate)
@@ -135,27 +135,29 @@ class RateLimit:
         most = self._burst if self._algorithm == "smooth" else self._count
         if not 1 <= cost <= most:
             raise ValueError(f"`cost` must be between 1 and {most}, got {cost}")
-        key = self._open_cache.options.key(f"limit:{self._name}:{identifier}")
+        key = self._cache_state.options.key(f"limit:{self._name}:{identifier}")
         if self._use_throttle_command:
             try:
                 return parse_rate_limit_reply(
-                    await self._open_cache.store.call(key, self.throttle_command(key, cost))
+                    await self._cache_state.store.call(key, self.throttle_command(key, cost))
                 )
             except UnsupportedError:
                 self._use_throttle_command = False
         return parse_rate_limit_reply(
-            await self._open_cache.store.call(key, self.script_command(key, cost))
+            await self._cache_state.store.call(key, self.script_command(key, cost))
         )
 
     def throttle_command(self, key: bytes, cost: int) -> Command:
         """Return the THROTTLE command, for Clustrio."""
         args: list[str | int] = ["BURST", self._burst, "COST", cost, self._algorithm]
-        return AtMostOnce(["THROTTLE", key, self._count, self._period_ms, *args])
+        return NonIdempotentCommand(["THROTTLE", key, self._count, self._period_ms, *args])
 
     def script_command(self, key: bytes, cost: int) -> Command:
         """Return the equivalent EVAL command, for other servers."""
         arguments = self._count, self._period_ms * 1000, cost, self._burst
-        return AtMostOnce(["EVAL", RATE_LIMIT_SCRIPTS[self._algorithm], 1, key, *arguments])
+        return NonIdempotentCommand(
+            ["EVAL", RATE_LIMIT_SCRIPTS[self._algorithm], 1, key, *arguments]
+        )
 
 
 def parse_rate_limit_reply(reply: Reply) -> RateLimitResult:

@@ -12,7 +12,7 @@ from .tracking import KeyWatch
 class ReadState:
     """The state of one read: whether it may be cached locally, and the watches set up before it."""
 
-    is_tracked: bool
+    may_cache_locally: bool
     watches: list[KeyWatch] = field(factory=list)
 
 
@@ -21,14 +21,14 @@ class LookupResult:
     """A value and a description of where it came from."""
 
     value: object
-    how: str
+    origin_description: str
     #: Whether the value was already in the cache.
     is_hit: bool = False
 
 
 def record_in_span(span: Any, found: LookupResult) -> LookupResult:
     """Record the outcome of a call in an OpenTelemetry span."""
-    span.set_attributes({"cache.hit": found.is_hit, "cache.source": found.how})
+    span.set_attributes({"cache.hit": found.is_hit, "cache.source": found.origin_description})
     return found
 
 

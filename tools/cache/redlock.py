@@ -30,11 +30,11 @@ class _Attempt:
     #: The number of servers that have granted the lock, and the number that haven't failed yet.
     granted_count: int = 0
     not_failed_count: int = 0
-    released: anyio.Event = field(factory=anyio.Event)
-    decided: anyio.Event = field(factory=anyio.Event)
+    released_event: anyio.Event = field(factory=anyio.Event)
+    outcome_known_event: anyio.Event = field(factory=anyio.Event)
     scope: anyio.CancelScope = field(factory=anyio.CancelScope)
 
-    async def hold(self, cache: Cache, name: str, lease: Duration) -> None:
+    async def hold_on_one_server(self, cache: Cache, name: str, lease: Duration) -> None:
         """Acquire the lock on one server, and hold it until the attempt is released."""
         is_held = False
         try:
@@ -43,7 +43,7 @@ class _Attempt:
                 is_held = True
                 self.granted_count += 1
                 self._check_majority()
-                await self.released.wait()
+                await self.released_event.wait()
         except CacheError:
             # The lock is busy or lost, or the server is down. The others may still form a majority.
             self.granted_count -= is_held
@@ -52,7 +52,7 @@ class _Attempt:
 
     def _check_majority(self) -> None:
         if self.granted_count >= self.majority or self.not_failed_count < self.majority:
-            self.decided.set()
+            self.outcome_known_event.set()
         if self.not_failed_count < self.majority:
             self.scope.cancel()
 
@@ -73,8 +73,10 @@ async def redlock(
             for cache in caches:
                 # Use background tasks, so that a server that is down delays neither the acquisition
                 # nor the release.
-                cache._open_cache.start(partial(attempt.hold, cache, name, lease))
-            await attempt.decided.wait()
+                cache._cache_state.start_background_task(
+                    partial(attempt.hold_on_one_server, cache, name, lease)
+                )
+            await attempt.outcome_known_event.wait()
             if attempt.granted_count >= attempt.majority:
                 with attempt.scope:
                     yield
@@ -84,7 +86,7 @@ async def redlock(
                     )
                 return
         finally:
-            attempt.released.set()
+            attempt.released_event.set()
         if deadline is not None and anyio.current_time() >= deadline:
             raise LockTimeoutError(f"timed out waiting for lock {name!r}")
         # Wait a random time, so that processes that split the servers don't collide again.

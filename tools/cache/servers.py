@@ -16,7 +16,7 @@ import hiredis
 from attrs import define, evolve, field
 
 from ...node.client.channel import Argument, Command, Reply
-from ...node.client.exchange import ClusterRequest, ConnectionLost, Done, Send
+from ...node.client.cluster_request import ClusterRequest, ConnectionLost, Done, Send
 from ...node.client.topology import Topology
 from ...node.platforms import sockets
 from ...node.platforms.clocks import monotonic
@@ -34,47 +34,47 @@ from .errors import (
     UnsupportedError,
 )
 from .event_loops import TaskSpawner
-from .links import PING_CHECKS, ConnectionSettings, LinkLostError, ServerLink
+from .links import PING_REPLY_CHECKS_MAX, ConnectionSettings, LinkLostError, ServerLink
 from .tracking import KeyWatches
 
 if TYPE_CHECKING:
     from .memory import MemoryServer
 
-MEMORY: Final = "memory:"
+MEMORY_URL: Final = "memory:"
 _SCAN_COUNT: Final = 1_000
 _DEFAULT_PORT: Final = 6379
 #: Errors from a server that is up, but busy with a script, full, read-only or unable to save.
 _WRITE_REJECTED_ERRORS: Final = ("BUSY ", "OOM", "MISCONF", "NOREPLICAS", "READONLY")
 #: The timeout of WAIT. It must be shorter than the ping timeout, which closes the connection.
-_ACK_TIMEOUT_MS: Final = 500
+_REPLICA_ACK_TIMEOUT_MS: Final = 500
 _UNSUPPORTED_ERRORS: Final = ("ERR unknown command", "NOPERM")
 _OUTCOME_UNKNOWN_MESSAGE: Final = "the change may or may not have been applied"
 #: How often to probe a server that isn't responding.
 _PROBE_INTERVAL_S: Final = 1.0
 #: Changes aren't reported for a key read after an ASK redirect, so assume one after this time.
-_ASK_READ_TTL_S: Final = 0.01
+_LOCAL_COPY_TTL_AFTER_ASK_S: Final = 0.01
 _RETRY_DELAY_S: Final = 0.1
-_QUORUM_MAP_REFRESH_S: Final = 0.5
+_QUORUM_SLOT_MAP_REFRESH_S: Final = 0.5
 _SLOT_MAP_REFRESH_S: Final = 30.0
-_PING_CHECKS_MAX: Final = 4 * PING_CHECKS
+_PING_CHECKS_MAX: Final = 4 * PING_REPLY_CHECKS_MAX
 #: Some commands need a dedicated connection: WAIT blocks all later commands, and READONLY makes a
 #: replica serve reads that it would otherwise redirect.
-_WAIT_PURPOSE: Final = "waits"
-_REPLICA_READ_PURPOSE: Final = "reads replicas"
+_WAIT_LINK_NAME: Final = "waits"
+_REPLICA_READ_LINK_NAME: Final = "reads replicas"
 #: Subscriptions need one too, since servers disconnect subscribers that read large values slowly.
-SUBSCRIBE_PURPOSE: Final = "listens"
+SUBSCRIBE_LINK_NAME: Final = "listens"
 
 
 @define(eq=False)
-class _SharedWait:
+class _SharedWaitCommand:
     """The result of a WAIT that several callers share."""
 
     done: anyio.Event = field(factory=anyio.Event)
     #: None if the caller that sent the WAIT was cancelled.
-    count: int | None = None
+    acked_replica_count: int | None = None
 
 
-class AtMostOnce(tuple[Argument, ...]):
+class NonIdempotentCommand(tuple[Argument, ...]):
     """A command that isn't idempotent, and must not be sent again if its reply is lost."""
 
     __slots__ = ()
@@ -87,7 +87,7 @@ def parse_url(url: str) -> tuple[Address, ConnectionSettings]:
             f"expected a URL, not a {type(url).__name__} object: the cache opens its own "
             'connections, so pass a string such as "redis://localhost:6379" or `server.url`'
         )
-    if url == MEMORY:
+    if url == MEMORY_URL:
         return Address(url, 0), ConnectionSettings()
     parts = urlsplit(url)
     shown = repr(redact_credentials(url))
@@ -133,16 +133,16 @@ class ServerConnections:
         self._next_slot_map_refresh_at = 0.0
         self._settings = seeds[0][1]
         if memory is not None:
-            self._settings = ConnectionSettings(memory=memory)
+            self._settings = ConnectionSettings(in_process_server=memory)
             tasks.start_soon(memory.run)
         self._timeout_s = timeout_s
-        self._watches = watches
+        self._key_watches = watches
         #: Keyed by address and purpose.
         self._links: dict[tuple[Address, str], ServerLink] = {}
-        self._shared_waits: dict[tuple[ServerLink, int], _SharedWait] = {}
+        self._shared_wait_commands: dict[tuple[ServerLink, int], _SharedWaitCommand] = {}
         self._connect_locks: defaultdict[tuple[Address, str], anyio.Lock] = defaultdict(anyio.Lock)
         self._max_ping_checks: defaultdict[tuple[Address, str], int] = defaultdict(
-            lambda: PING_CHECKS
+            lambda: PING_REPLY_CHECKS_MAX
         )
         #: For each primary, the time of its last reply and, if it's down, of the next probe.
         self._last_reply_at: dict[Address, float] = {}
@@ -155,9 +155,9 @@ class ServerConnections:
         """Close all connections."""
         self._is_closed = True
         for link in list(self._links.values()):
-            link.end()
+            link.close()
 
-    async def read(self, key: bytes, *commands: Command) -> list[Reply]:
+    async def call_fail_fast(self, key: bytes, *commands: Command) -> list[Reply]:
         """Like `call`, but fail fast while the server is down, except for periodic probes."""
         if self._next_probe_at:
             primary, now = self._primary_for_key(key), monotonic()
@@ -180,7 +180,7 @@ class ServerConnections:
 
     def _primary_for_key(self, key: bytes) -> Address:
         """Return the primary that owns a key, even if it's unreachable."""
-        nodes = self._topology.nodes(key_slot(key))
+        nodes = self._topology.nodes_of_slot(key_slot(key))
         return nodes[0] if nodes else self._topology.owner(None)
 
     async def call(
@@ -195,24 +195,24 @@ class ServerConnections:
 
         If `replicas` is given, wait until that many replicas have acknowledged the commands. If
         `shield` is true, the request can't be cancelled. Raise OutcomeUnknownError if an
-        `AtMostOnce` command was sent but not answered.
+        `NonIdempotentCommand` command was sent but not answered.
         """
-        use = use or (_WAIT_PURPOSE if replicas else "")
-        is_repeatable = AtMostOnce not in map(type, commands)
+        use = use or (_WAIT_LINK_NAME if replicas else "")
+        is_repeatable = NonIdempotentCommand not in map(type, commands)
         exchange = ClusterRequest(
             self._topology, key_slot(key), *commands, is_idempotent=is_repeatable
         )
         started_at, is_in_flight = monotonic(), False
         with anyio.move_on_after(self._timeout_s, shield=shield):
-            while isinstance(send := exchange.step, Send):
-                if send.pause_ms:
-                    await anyio.sleep(send.pause_ms / 1000)
+            while isinstance(send := exchange.next_step, Send):
+                if send.delay_ms:
+                    await anyio.sleep(send.delay_ms / 1000)
                 try:
                     link = await self._link(send.address, use)
                     is_in_flight = True
-                    exchange.answered(await link.call(*send.commands))
+                    exchange.on_replies(await link.call(*send.commands))
                 except LinkLostError:
-                    exchange.failed(was_sent=is_in_flight)
+                    exchange.on_connection_failed(was_sent=is_in_flight)
                     is_in_flight = False
                     continue
                 is_in_flight = False
@@ -221,28 +221,28 @@ class ServerConnections:
                     self._logged_outages.remove(send.address)
                     LOG.info("the cache server at %s:%d is responding again", *send.address)
                 if send.is_asking:
-                    self._tasks.start_soon(self._assume_key_changed, key)
+                    self._tasks.start_soon(self._invalidate_after_ask_redirect, key)
                 if self._topology.is_outdated or monotonic() >= self._next_slot_map_refresh_at:
                     self._topology.is_outdated = False
                     self._next_slot_map_refresh_at = monotonic() + _SLOT_MAP_REFRESH_S
                     self._tasks.start_soon(self._refresh_slot_map, link)
-        if isinstance(exchange.step, ConnectionLost):
+        if isinstance(exchange.next_step, ConnectionLost):
             raise OutcomeUnknownError(f"the connection was lost; {_OUTCOME_UNKNOWN_MESSAGE}")
-        if not isinstance(exchange.step, Done):
+        if not isinstance(exchange.next_step, Done):
             # A frozen node still accepts connections, so ask other nodes for its replacement.
-            if self._last_reply_at.get(exchange.step.address, 0.0) < started_at:
-                self._topology.deprioritize(exchange.step.address)
-                self._log_outage(exchange.step.address)
+            if self._last_reply_at.get(exchange.next_step.address, 0.0) < started_at:
+                self._topology.deprioritize(exchange.next_step.address)
+                self._log_outage(exchange.next_step.address)
             text = f"no server responded within {self._timeout_s:g} s"
             if is_in_flight and not is_repeatable:
                 raise OutcomeUnknownError(f"{text}; {_OUTCOME_UNKNOWN_MESSAGE}")
             raise UnavailableError(text)
-        for reply in exchange.step.replies:
+        for reply in exchange.next_step.replies:
             if isinstance(reply, hiredis.ReplyError):
                 raise _error_for_reply(str(reply))
         if replicas and await self._wait_for_replicas(link, replicas) < replicas:
             raise NotReplicatedError(f"fewer than {replicas} replicas have received the change")
-        return exchange.step.replies
+        return exchange.next_step.replies
 
     def _log_outage(self, address: Address) -> None:
         if address not in self._logged_outages:
@@ -254,7 +254,7 @@ class ServerConnections:
                 self._timeout_s,
             )
 
-    async def primaries(self, prefix: str) -> list[bytes]:
+    async def one_key_per_primary(self, prefix: str) -> list[bytes]:
         """Return a key of each primary, or an empty key if this isn't a cluster."""
         try:
             (reply,) = await self.call(b"", ["CLUSTER", "SLOTS"])
@@ -264,7 +264,9 @@ class ServerConnections:
             # The server isn't part of a cluster.
             return [b""]
         self._topology.update_from_cluster_slots(reply, self._topology.owner(key_slot(b""))[0])
-        return [_key_for_slot(slot, prefix) for slot in self._topology.primaries] or [b""]
+        return [_key_for_slot(slot, prefix) for slot in self._topology.first_slot_per_primary] or [
+            b""
+        ]
 
     async def scan(self, home: bytes, cursor: bytes, pattern: str) -> tuple[bytes, list[bytes]]:
         """Continue a scan for strings on the primary of a key. Return the cursor and the keys."""
@@ -280,10 +282,10 @@ class ServerConnections:
     async def quorum_read(self, key: bytes, count: int, *commands: Command) -> list[list[Reply]]:
         """Send commands to all nodes of the key's shard, and return the first `count` answers."""
         slot, found = key_slot(key), dict[ServerLink, list[Reply]]()
-        if len(self._topology.nodes(slot)) < count:
+        if len(self._topology.nodes_of_slot(slot)) < count:
             with contextlib.suppress(LinkLostError):
                 await self._refresh_slot_map(await self._link(self._topology.owner(slot)))
-        if len(nodes := self._topology.nodes(slot)) < count:
+        if len(nodes := self._topology.nodes_of_slot(slot)) < count:
             raise UnavailableError(
                 f"the read quorum is {count}, but the shard only has {len(nodes)} nodes"
             )
@@ -292,10 +294,10 @@ class ServerConnections:
             """Also query replicas that have joined since the slot map was last refreshed."""
             asked = set(nodes)
             while True:
-                await anyio.sleep(_QUORUM_MAP_REFRESH_S)
+                await anyio.sleep(_QUORUM_SLOT_MAP_REFRESH_S)
                 for link in list(found):
                     await self._refresh_slot_map(link)
-                for address in set(self._topology.nodes(slot)) - asked:
+                for address in set(self._topology.nodes_of_slot(slot)) - asked:
                     asked.add(address)
                     tasks.start_soon(ask, address)
 
@@ -303,7 +305,7 @@ class ServerConnections:
             while True:
                 # Ignore errors and retry, since the other nodes may be enough for the quorum.
                 with contextlib.suppress(LinkLostError, ServerError):
-                    link = await self._link(address, _REPLICA_READ_PURPOSE)
+                    link = await self._link(address, _REPLICA_READ_LINK_NAME)
                     replies = await link.call(*commands)
                     if not any(isinstance(reply, hiredis.ReplyError) for reply in replies):
                         break
@@ -326,23 +328,23 @@ class ServerConnections:
 
         Return how many did.
         """
-        while (shared := self._shared_waits.get((link, replica_count))) is not None:
+        while (shared := self._shared_wait_commands.get((link, replica_count))) is not None:
             await shared.done.wait()
-            if shared.count is not None:
-                return shared.count
-        acks = self._shared_waits[link, replica_count] = _SharedWait()
+            if shared.acked_replica_count is not None:
+                return shared.acked_replica_count
+        acks = self._shared_wait_commands[link, replica_count] = _SharedWaitCommand()
         try:
-            async with link.wait_lock:
+            async with link.wait_command_lock:
                 # Callers that arrived before this point share the reply. Later ones need a new
                 # WAIT.
-                del self._shared_waits[link, replica_count]
-                (reply,) = await link.call(["WAIT", replica_count, _ACK_TIMEOUT_MS])
-                count = acks.count = reply if isinstance(reply, int) else 0
+                del self._shared_wait_commands[link, replica_count]
+                (reply,) = await link.call(["WAIT", replica_count, _REPLICA_ACK_TIMEOUT_MS])
+                count = acks.acked_replica_count = reply if isinstance(reply, int) else 0
         except LinkLostError:
-            count = acks.count = 0
+            count = acks.acked_replica_count = 0
         finally:
-            if self._shared_waits.get((link, replica_count)) is acks:
-                del self._shared_waits[link, replica_count]
+            if self._shared_wait_commands.get((link, replica_count)) is acks:
+                del self._shared_wait_commands[link, replica_count]
             acks.done.set()
         return count
 
@@ -354,19 +356,21 @@ class ServerConnections:
         async with self._connect_locks[link_key]:
             link = self._links.get(link_key)
             if link is None or not link.is_open:
-                link = await ServerLink.to(
-                    address, self._settings, self._watches, self._max_ping_checks[link_key]
+                link = await ServerLink.connect(
+                    address, self._settings, self._key_watches, self._max_ping_checks[link_key]
                 )
                 try:
                     self._raise_if_closed()
                     self._tasks.start_soon(self._run_link, link_key, link)
-                    channel = self._watches.channel if purpose == SUBSCRIBE_PURPOSE else None
-                    await link.handshake(evolve(self._settings, channel=channel))
-                    if purpose == _REPLICA_READ_PURPOSE:
+                    channel = (
+                        self._key_watches.pubsub_channel if purpose == SUBSCRIBE_LINK_NAME else None
+                    )
+                    await link.handshake(evolve(self._settings, pubsub_channel=channel))
+                    if purpose == _REPLICA_READ_LINK_NAME:
                         await link.call(["READONLY"])
                     self._raise_if_closed()
                 except BaseException:
-                    link.end()
+                    link.close()
                     raise
                 self._links[link_key] = link
             return link
@@ -381,13 +385,15 @@ class ServerConnections:
         finally:
             # Back off the ping timeout, or a busy server might never get enough time to respond.
             longer = min(2 * self._max_ping_checks[link_key], _PING_CHECKS_MAX)
-            self._max_ping_checks[link_key] = longer if link.has_timed_out else PING_CHECKS
+            self._max_ping_checks[link_key] = (
+                longer if link.has_timed_out else PING_REPLY_CHECKS_MAX
+            )
             # Invalidation messages may have been lost with the connection.
-            self._watches.changed(None)
+            self._key_watches.notify_changed(None)
 
-    async def _assume_key_changed(self, key: bytes) -> None:
-        await anyio.sleep(_ASK_READ_TTL_S)
-        self._watches.changed(key)
+    async def _invalidate_after_ask_redirect(self, key: bytes) -> None:
+        await anyio.sleep(_LOCAL_COPY_TTL_AFTER_ASK_S)
+        self._key_watches.notify_changed(key)
 
     async def _refresh_slot_map(self, link: ServerLink) -> None:
         """Refresh the slot map with CLUSTER SLOTS."""

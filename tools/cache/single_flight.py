@@ -20,7 +20,7 @@ from .entries import ABSENT, EntryBody, EntryKind, pack_entry
 from .errors import LOG, CacheError
 from .event_loops import TaskSpawner
 from .leases import Lease
-from .outcome import Outcome
+from .outcome import SharedResult
 from .overload_protection import wait_without_permit
 from .store import Store, new_token
 from .transactions import Transaction
@@ -35,7 +35,7 @@ _TTL_MIN_MS: Final = 1
 
 
 @define(eq=False)
-class InFlightLoad(Outcome[object]):
+class InFlightLoad(SharedResult[object]):
     """A load and its outcome."""
 
     #: The error that callers receive if the cache is closed before the loader returns.
@@ -47,10 +47,10 @@ class InFlightLoad(Outcome[object]):
     #: When the tags were checked. They are separate keys, and may change before the value is
     #: stored.
     tags_checked_at: float = math.inf
-    #: The function's `Store.epoch` before the load, or None if it's unknown.
-    epoch: object = None
+    #: The function's `Store.invalidation_epoch` before the load, or None if it's unknown.
+    invalidation_epoch: object = None
 
-    def is_valid_for(self, requested_at: float) -> bool:
+    def reflects_changes_before(self, requested_at: float) -> bool:
         """Return whether the value reflects every change that completed before `requested_at`."""
         return self.started_at > requested_at or (
             self.was_stored and self.tags_checked_at > requested_at
@@ -58,7 +58,7 @@ class InFlightLoad(Outcome[object]):
 
 
 #: The chain of nested loads that led to the current call, with their keys.
-_LOAD_CHAIN: Final = contextvars.ContextVar[tuple[tuple[bytes, InFlightLoad], ...]](
+_NESTED_LOAD_CHAIN: Final = contextvars.ContextVar[tuple[tuple[bytes, InFlightLoad], ...]](
     "clustrio_loading", default=()
 )
 
@@ -74,7 +74,7 @@ class SerializedResult:
 
 
 @define
-class Load:
+class LoadCallbacks:
     """The callbacks that load a value and prepare it for storage."""
 
     run: Callable[[], Awaitable[object]]
@@ -82,7 +82,7 @@ class Load:
     serialize: Callable[[], Awaitable[SerializedResult]]
     retry_delay_ms: int
     #: The name under which all values of the function are invalidated.
-    group: str
+    invalidation_group: str
 
 
 class InFlightLoads:
@@ -92,19 +92,19 @@ class InFlightLoads:
         self._tasks = tasks
         self._store = store
         self._by_token: dict[bytes, InFlightLoad] = {}
-        self._next_unleased_loads: dict[bytes, InFlightLoad] = {}
+        self._queued_unleased_loads: dict[bytes, InFlightLoad] = {}
         self._unleased_load_locks: WeakValueDictionary[bytes, anyio.Lock] = WeakValueDictionary()
         self._failed_by_token: dict[bytes, InFlightLoad] = {}
 
-    def of(self, token: bytes) -> InFlightLoad | None:
+    def find_by_lease_token(self, token: bytes) -> InFlightLoad | None:
         """Return the load that holds the lease with this token, if it runs in this process."""
         return self._by_token.get(token)
 
-    def failed(self, token: bytes) -> InFlightLoad | None:
+    def find_failed_by_token(self, token: bytes) -> InFlightLoad | None:
         """Return the load that stored the failure with this token, if it ran in this process."""
         return self._failed_by_token.get(token)
 
-    def start(self, lease: Lease, load: Load) -> InFlightLoad:
+    def start(self, lease: Lease, load: LoadCallbacks) -> InFlightLoad:
         """Start a load in the background."""
         flight = self._by_token[lease.token] = InFlightLoad()
         self._tasks.start_soon(self._run_with_lease, flight, lease, load)
@@ -114,7 +114,7 @@ class InFlightLoads:
         self,
         lease: Lease | None,
         key: bytes,
-        load: Load,
+        load: LoadCallbacks,
         transaction: Transaction,
         repeat: Callable[[], None],
     ) -> InFlightLoad:
@@ -129,8 +129,10 @@ class InFlightLoads:
                 async with anyio.create_task_group() as tasks:
                     if lease is not None:
                         tasks.start_soon(self._renew_lease, lease, flight.started_at)
-                        flight.epoch = await self._store.epoch(load.group)
-                    await run(flight, key, load)
+                        flight.invalidation_epoch = await self._store.invalidation_epoch(
+                            load.invalidation_group
+                        )
+                    await run_loader(flight, key, load)
                     if lease is not None:
                         await store(lease)
                     tasks.cancel_scope.cancel()
@@ -143,7 +145,7 @@ class InFlightLoads:
                 flight.error is None
                 and (result := await serialize_result(flight, load)) is not None
             ):
-                transaction.loads.append((flight.done, repeat))
+                transaction.loads_awaiting_commit.append((flight.done, repeat))
                 loaded.set()
                 if await transaction.wait_for_commit():
                     await self._store_result(flight, lease, load, result, flight.started_at)
@@ -156,43 +158,51 @@ class InFlightLoads:
 
     async def _revoke_lease(self, lease: Lease) -> None:
         """End a lease immediately and wake its waiters, unless it has already ended."""
-        leases = self._store.leases
+        leases = self._store.lease_commands
         try:
-            if leases.is_granted(await self._store.call(lease.key, leases.keep(lease, 0))):
-                await self._store.change(lease.key, ["DEL", lease.key])
+            if leases.is_success_reply(
+                await self._store.call(lease.key, leases.renew_command(lease, 0))
+            ):
+                await self._store.write_and_invalidate_local(lease.key, ["DEL", lease.key])
         except CacheError as failure:
             LOG.warning("failed to release the lease on %s: %s", lease.key.decode(), failure)
 
-    async def load_without_lease(self, key: bytes, load: Load) -> InFlightLoad:
+    async def load_without_lease(self, key: bytes, load: LoadCallbacks) -> InFlightLoad:
         """Load without a lease while the cache is unavailable, one load per key at a time.
 
         Callers share the *next* load, never one that started before their call.
         """
-        flight = self._next_unleased_loads.get(key)
+        flight = self._queued_unleased_loads.get(key)
         if flight is None:
-            flight = self._next_unleased_loads[key] = InFlightLoad()
+            flight = self._queued_unleased_loads[key] = InFlightLoad()
             self._tasks.start_soon(self._run_without_lease, flight, key, load)
         await flight.done.wait()
         return flight
 
-    async def _run_without_lease(self, flight: InFlightLoad, key: bytes, load: Load) -> None:
+    async def _run_without_lease(
+        self, flight: InFlightLoad, key: bytes, load: LoadCallbacks
+    ) -> None:
         lock = self._unleased_load_locks.get(key)
         if lock is None:
             lock = self._unleased_load_locks[key] = anyio.Lock()
         try:
             async with lock:
-                del self._next_unleased_loads[key]
-                await run(flight, key, load)
+                del self._queued_unleased_loads[key]
+                await run_loader(flight, key, load)
         finally:
             flight.done.set()
 
-    async def _run_with_lease(self, flight: InFlightLoad, lease: Lease, load: Load) -> None:
+    async def _run_with_lease(
+        self, flight: InFlightLoad, lease: Lease, load: LoadCallbacks
+    ) -> None:
         started_at = monotonic()
         try:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._renew_lease, lease, started_at)
-                flight.epoch = await self._store.epoch(load.group)
-                await run(flight, lease.key, load)
+                flight.invalidation_epoch = await self._store.invalidation_epoch(
+                    load.invalidation_group
+                )
+                await run_loader(flight, lease.key, load)
                 if (
                     flight.error is None
                     and (result := await serialize_result(flight, load)) is not None
@@ -209,7 +219,7 @@ class InFlightLoads:
         self,
         flight: InFlightLoad,
         lease: Lease,
-        load: Load,
+        load: LoadCallbacks,
         result: SerializedResult,
         started_at: float,
     ) -> None:
@@ -229,8 +239,10 @@ class InFlightLoads:
                 EntryKind.ABSENT if is_absent else EntryKind.VALUE, new_token(), body
             )
             ttl_ms = max(_TTL_MIN_MS, result.ttl_ms + result.stale_ms)
-            command = self._store.leases.fill(lease, value, ttl_ms)
-            is_stored = self._store.leases.is_granted(await self._store.change(lease.key, command))
+            command = self._store.lease_commands.store_value_command(lease, value, ttl_ms)
+            is_stored = self._store.lease_commands.is_success_reply(
+                await self._store.write_and_invalidate_local(lease.key, command)
+            )
             if is_stored and await self._was_group_invalidated(flight, load):
                 # The scan for the function's keys may have passed before the value arrived.
                 await self._store.invalidate(lease.key)
@@ -238,19 +250,22 @@ class InFlightLoads:
                 flight.was_stored = is_stored
         except CacheError as failure:
             LOG.warning("loaded %s but failed to store it: %s", lease.key.decode(), failure)
-            await self.give_back(lease)
+            await self.release_lease(lease)
         except Exception as failure:
             flight.fail(failure)
             await self._store_failure(flight, lease, load, started_at)
 
-    async def _was_group_invalidated(self, flight: InFlightLoad, load: Load) -> bool:
+    async def _was_group_invalidated(self, flight: InFlightLoad, load: LoadCallbacks) -> bool:
         """Return whether all values of the function have been invalidated during the load."""
-        if flight.epoch is None:
+        if flight.invalidation_epoch is None:
             return False
-        return await self._store.epoch(load.group) not in (flight.epoch, None)
+        return await self._store.invalidation_epoch(load.invalidation_group) not in (
+            flight.invalidation_epoch,
+            None,
+        )
 
     async def _store_failure(
-        self, flight: InFlightLoad, lease: Lease, load: Load, started_at: float
+        self, flight: InFlightLoad, lease: Lease, load: LoadCallbacks, started_at: float
     ) -> None:
         # Only store the exception's type, since its message may contain secrets.
         reason = msgspec.Raw(msgspec.msgpack.encode(type(flight.error).__name__))
@@ -259,9 +274,11 @@ class InFlightLoads:
             self._failed_by_token[token] = flight
             self._tasks.start_soon(self._expire_failure, token, pause_ms)
         value = pack_entry(EntryKind.FAILED, token, EntryBody(pause_ms, payload=reason))
-        command = self._store.leases.fail(lease, _elapsed_ms(started_at), pause_ms, value)
+        command = self._store.lease_commands.record_failure_command(
+            lease, _elapsed_ms(started_at), pause_ms, value
+        )
         try:
-            await self._store.change(lease.key, command)
+            await self._store.write_and_invalidate_local(lease.key, command)
         except CacheError as failure:
             LOG.warning("failed to release the lease on %s: %s", lease.key.decode(), failure)
 
@@ -270,9 +287,11 @@ class InFlightLoads:
         await anyio.sleep(pause_ms / 1000 + _FAILURE_EXPIRY_MARGIN_S)
         del self._failed_by_token[token]
 
-    async def give_back(self, lease: Lease) -> None:
+    async def release_lease(self, lease: Lease) -> None:
         """Release a lease without storing a value."""
-        command = self._store.leases.keep(evolve(lease, duration_ms=_TTL_MIN_MS), 0)
+        command = self._store.lease_commands.renew_command(
+            evolve(lease, duration_ms=_TTL_MIN_MS), 0
+        )
         try:
             await self._store.call(lease.key, command)
         except CacheError as failure:
@@ -286,17 +305,17 @@ class InFlightLoads:
         is_granted = True
         while is_granted:
             await anyio.sleep(lease.duration_ms / 1000 / _RENEWALS_PER_LEASE)
-            command = self._store.leases.keep(lease, _elapsed_ms(started_at))
+            command = self._store.lease_commands.renew_command(lease, _elapsed_ms(started_at))
             try:
                 reply = await self._store.call(lease.key, command)
-                is_granted = self._store.leases.is_granted(reply)
+                is_granted = self._store.lease_commands.is_success_reply(reply)
             except CacheError as failure:
                 LOG.warning("failed to renew the lease on %s: %s", lease.key.decode(), failure)
 
 
-async def run(flight: InFlightLoad, key: bytes, load: Load) -> None:
+async def run_loader(flight: InFlightLoad, key: bytes, load: LoadCallbacks) -> None:
     """Call the loader, and record its result or exception."""
-    _LOAD_CHAIN.set((*_LOAD_CHAIN.get(), (key, flight)))
+    _NESTED_LOAD_CHAIN.set((*_NESTED_LOAD_CHAIN.get(), (key, flight)))
     try:
         flight.succeed(await load.run())
     except Exception as failure:
@@ -308,7 +327,7 @@ async def run(flight: InFlightLoad, key: bytes, load: Load) -> None:
         flight.fail(CacheError("the loader was cancelled"))
 
 
-async def serialize_result(flight: InFlightLoad, load: Load) -> SerializedResult | None:
+async def serialize_result(flight: InFlightLoad, load: LoadCallbacks) -> SerializedResult | None:
     """Prepare the loader's result for storage. On failure, record the exception and return None."""
     try:
         return await load.serialize()
@@ -319,7 +338,7 @@ async def serialize_result(flight: InFlightLoad, load: Load) -> SerializedResult
 
 def reject_recursive_load(key: bytes) -> None:
     """Raise CacheError if a loader requests the value that it is currently loading."""
-    if any(each == key and not flight.done.is_set() for each, flight in _LOAD_CHAIN.get()):
+    if any(each == key and not flight.done.is_set() for each, flight in _NESTED_LOAD_CHAIN.get()):
         raise CacheError(
             f"the loader of {key.decode()!r} requested its own key, which would deadlock"
         )

@@ -12,18 +12,18 @@ from typing import Any, Final, ParamSpec, TypeVar, cast
 import anyio.to_thread
 
 from ...node.sources.declaring import SourceFunction
+from .cache_state import CacheState
 from .errors import LoadFailedError, ServerError, UnavailableError
-from .open_cache import OpenCache
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 #: Use a dedicated connection, because a reply that waits for a load delays all later replies.
-_SOURCE_READ_PURPOSE: Final = "sources"
+_SOURCE_READ_LINK_NAME: Final = "sources"
 
 
-def reader(
-    opened: OpenCache, source: SourceFunction[P, Awaitable[R]] | SourceFunction[P, R]
+def make_source_reader(
+    opened: CacheState, source: SourceFunction[P, Awaitable[R]] | SourceFunction[P, R]
 ) -> Callable[P, Awaitable[R]]:
     """Return an async function that reads the keys of a source."""
     decode = _decoder(source)
@@ -31,7 +31,7 @@ def reader(
     async def read(*args: P.args, **kwargs: P.kwargs) -> R:
         key = source.key_of(*args, **kwargs)
         try:
-            found = await opened.store.call(key, ["GET", key], use=_SOURCE_READ_PURPOSE)
+            found = await opened.store.call(key, ["GET", key], use=_SOURCE_READ_LINK_NAME)
         except UnavailableError:
             return cast("R", await _run_source_locally(source, args, kwargs))
         except ServerError as failure:

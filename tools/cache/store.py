@@ -25,7 +25,7 @@ from ...node.platforms.clocks import monotonic
 from ...slots.hashing import hash_tag
 from ...slots.ring import Ring
 from .batches import map_concurrently
-from .entries import MAGIC, TOKEN_BYTES, Entry, EntryKind
+from .entries import MAGIC, WRITE_TOKEN_BYTES, Entry, EntryKind
 from .errors import (
     LOG,
     CacheError,
@@ -35,9 +35,14 @@ from .errors import (
     UnsupportedError,
 )
 from .event_loops import EventLoop, TaskSpawner, call_soon, current_loop
-from .leases import Leases, NodeLeases, ScriptLeases, run_if_unchanged_command
-from .quorum import newest_replies_untrusted
-from .servers import MEMORY, ServerConnections, parse_url
+from .leases import (
+    LeaseCommandBuilder,
+    NativeLeaseCommands,
+    ScriptLeaseCommands,
+    run_if_unchanged_command,
+)
+from .quorum import newest_node_replies_untrusted
+from .servers import MEMORY_URL, ServerConnections, parse_url
 from .tracking import KeyWatch, KeyWatches
 
 if TYPE_CHECKING:
@@ -46,8 +51,8 @@ if TYPE_CHECKING:
 #: The TTL of a tag's key. Tagged entries are reloaded after this time at the latest.
 TAG_TTL_MS: Final = 30 * 86_400_000
 #: Prefixes that mark whether a generation was created by the first entry or by an invalidation.
-_CREATED_PREFIX: Final = b"c"
-_INVALIDATED_PREFIX: Final = b"i"
+_NEW_TAG_GENERATION_PREFIX: Final = b"c"
+_INVALIDATED_GENERATION_PREFIX: Final = b"i"
 _INVALIDATE_TAG_SCRIPT: Final = """
 local now = redis.call('TIME')
 local generation = 'i' .. string.format('%010d%06d', now[1], now[2]) .. ARGV[1]
@@ -60,12 +65,12 @@ _PENDING_INVALIDATIONS_MAX: Final = 100_000
 _RETRY_INTERVAL_S: Final = 0.5
 TAG_PREFIX: Final = "tag:"
 #: A hash with a random token for each group of keys that `invalidate_matching` has deleted.
-_EPOCHS_KEY: Final = "clustrio:epochs"
+_INVALIDATION_EPOCHS_KEY: Final = "clustrio:epochs"
 
 
 def new_token() -> bytes:
     """Return a unique random token."""
-    return secrets.token_bytes(TOKEN_BYTES)
+    return secrets.token_bytes(WRITE_TOKEN_BYTES)
 
 
 @define(eq=False)
@@ -79,36 +84,36 @@ class _LoadWaiter:
 
 
 @define(eq=False)
-class SharedState:
+class CrossLoopState:
     """The state that a cache shares between all event loops of a process."""
 
-    is_enabled: bool = True
+    is_cache_enabled: bool = True
     #: The open stores, with their loops.
     stores: dict["Store", EventLoop] = field(factory=dict)
     #: For recent invalidations of tags: their tokens, and a time by which they had completed.
-    invalidation_times: dict[bytes, float] = field(factory=dict)
-    _memory: "MemoryServer | None" = None
+    tag_invalidation_times: dict[bytes, float] = field(factory=dict)
+    _memory_server: "MemoryServer | None" = None
     _creation_lock: Lock = field(factory=Lock)
 
-    def memory(self) -> "MemoryServer":
+    def memory_server(self) -> "MemoryServer":
         """Return the in-process node, starting it if necessary."""
         # Imported lazily, because it pulls in the entire server.
         from .memory import MemoryServer
 
         with self._creation_lock:
-            self._memory = memory = self._memory or MemoryServer()
+            self._memory_server = memory = self._memory_server or MemoryServer()
         return memory
 
-    def record_invalidation(self, token: bytes) -> float:
+    def record_tag_invalidation(self, token: bytes) -> float:
         """Record that a tag's invalidation has completed. Return when that was first recorded."""
-        if len(self.invalidation_times) >= _RECENT_INVALIDATIONS_MAX:
-            self.invalidation_times.clear()
-        return self.invalidation_times.setdefault(token, monotonic())
+        if len(self.tag_invalidation_times) >= _RECENT_INVALIDATIONS_MAX:
+            self.tag_invalidation_times.clear()
+        return self.tag_invalidation_times.setdefault(token, monotonic())
 
     def discard_memory_server(self) -> None:
         """Discard the data of the in-process node, unless it's still in use."""
         if not self.stores:
-            self._memory = None
+            self._memory_server = None
 
 
 @frozen
@@ -116,16 +121,16 @@ class StoreOptions:
     """The servers and connection options of a cache."""
 
     #: The weight of each independent server or cluster, keyed by its URLs.
-    weights: Mapping[Sequence[str], float]
+    server_weights: Mapping[Sequence[str], float]
     timeout_s: float
     #: The read quorum, and the write quorum for invalidations.
-    reads: int = 1
-    writes: int = 1
+    read_quorum: int = 1
+    write_quorum: int = 1
     #: The lease implementation. By default, it's chosen to match the servers.
-    leases: Leases | None = None
+    lease_commands: LeaseCommandBuilder | None = None
     #: The prefix for all keys.
     prefix: str = ""
-    shared: SharedState = field(factory=SharedState)
+    shared_state: CrossLoopState = field(factory=CrossLoopState)
 
     def key(self, name: str) -> bytes:
         """Return the key for a name, including the prefix."""
@@ -140,8 +145,8 @@ class Store:
     """An interface to the servers in terms of cache entries and tags."""
 
     def __init__(self, tasks: TaskSpawner, options: StoreOptions) -> None:
-        self.leases = options.leases or NodeLeases()
-        self.watches = KeyWatches(b"lock:" + new_token().hex().encode())
+        self.lease_commands = options.lease_commands or NativeLeaseCommands()
+        self.key_watches = KeyWatches(b"lock:" + new_token().hex().encode())
         self._options = options
         self._tasks = tasks
         #: Keyed by the first node's address, not its URL, so that a new password doesn't remap
@@ -151,12 +156,12 @@ class Store:
                 tasks,
                 urls,
                 options.timeout_s,
-                self.watches,
-                options.shared.memory() if MEMORY in urls else None,
+                self.key_watches,
+                options.shared_state.memory_server() if MEMORY_URL in urls else None,
             )
-            for urls in options.weights
+            for urls in options.server_weights
         }
-        self._ring = Ring(dict(zip(self._servers, options.weights.values(), strict=True)))
+        self._ring = Ring(dict(zip(self._servers, options.server_weights.values(), strict=True)))
         #: With only one server or cluster, keys don't need to be hashed onto the ring.
         self._single_server = (
             next(iter(self._servers.values())) if len(self._servers) == 1 else None
@@ -165,8 +170,8 @@ class Store:
         #: Invalidations that couldn't be delivered and must be retried.
         self._pending_invalidations: dict[bytes, Command] = {}
         self._has_pending_invalidations = anyio.Event()
-        self._epochs: tuple[KeyWatch, Mapping[Reply, Reply]] | None = None
-        options.shared.stores[self] = current_loop()
+        self._cached_invalidation_epochs: tuple[KeyWatch, Mapping[Reply, Reply]] | None = None
+        options.shared_state.stores[self] = current_loop()
         tasks.start_soon(self._retry_invalidations)
 
     def close(self) -> None:
@@ -178,12 +183,12 @@ class Store:
             )
         for servers in self._servers.values():
             servers.close()
-        self._options.shared.stores.pop(self, None)
+        self._options.shared_state.stores.pop(self, None)
 
-    def abandon(self) -> None:
+    def discard_after_loop_end(self) -> None:
         """Stop using a store whose event loop no longer runs."""
-        self.watches.discard_after_fork()
-        self._options.shared.stores.pop(self, None)
+        self.key_watches.discard_after_fork()
+        self._options.shared_state.stores.pop(self, None)
 
     def _servers_for_key(self, key: bytes) -> ServerConnections:
         """Return the server or cluster for a key. Keys with the same hash tag stay together."""
@@ -208,46 +213,50 @@ class Store:
 
     async def call_fail_fast(self, key: bytes, *commands: Command) -> Reply:
         """Like `call`, but fail immediately while the server is known to be down."""
-        return (await self._servers_for_key(key).read(key, *commands))[-1]
+        return (await self._servers_for_key(key).call_fail_fast(key, *commands))[-1]
 
     async def scan(self, pattern: str) -> AsyncGenerator[list[bytes], None]:
         """Yield the keys of all strings that match a glob-style pattern, in batches."""
         for servers in self._servers.values():
-            for routing_key in await servers.primaries(self._options.prefix):
+            for routing_key in await servers.one_key_per_primary(self._options.prefix):
                 cursor = b""
                 while cursor != b"0":
                     cursor, keys = await servers.scan(routing_key, cursor or b"0", pattern)
                     yield keys
 
     async def call_tracked(self, key: bytes, command: Command) -> Reply:
-        """Read a key with tracking enabled, so that later changes are reported to `watches`."""
+        """Read a key with tracking enabled, so that later changes are reported to `key_watches`."""
         return await self.call(key, ["CLIENT", "CACHING", "YES"], command)
 
-    async def change(self, key: bytes, command: Command, *, replicas: int = 0) -> Reply:
+    async def write_and_invalidate_local(
+        self, key: bytes, command: Command, *, replicas: int = 0
+    ) -> Reply:
         """Run a command that modifies a key, and invalidate the key's local copies."""
         try:
             return await self.call(key, command, replicas=replicas)
         finally:
             # Notify local watches immediately instead of waiting for the server's message.
-            for store, loop in list(self._options.shared.stores.items()):
-                if store is not self and store.watches.expire(key):
-                    call_soon(loop, partial(store.watches.changed, key))
-            self.watches.changed(key)
+            for store, loop in list(self._options.shared_state.stores.items()):
+                if store is not self and store.key_watches.invalidate_threadsafe(key):
+                    call_soon(loop, partial(store.key_watches.notify_changed, key))
+            self.key_watches.notify_changed(key)
 
     async def read(self, key: bytes, *, is_tracked: bool = False) -> Entry | None:
         """Return a key's entry, or None. Raise ForeignValueError if another program wrote it."""
         if self._pending_invalidations:
             await self._deliver_pending_invalidation(key)
         first: list[Command] = [["CLIENT", "CACHING", "YES"]] if is_tracked else []
-        leases = self.leases
+        leases = self.lease_commands
         try:
-            replies = await self._servers_for_key(key).read(key, *first, *leases.read(key))
+            replies = await self._servers_for_key(key).call_fail_fast(
+                key, *first, *leases.read_commands(key)
+            )
         except UnsupportedError:
-            if isinstance(leases, ScriptLeases):
+            if isinstance(leases, ScriptLeaseCommands):
                 raise
             # The server isn't Clustrio. Fall back to scripts, which work on all nodes of a mixed
             # cluster.
-            self.leases = ScriptLeases()
+            self.lease_commands = ScriptLeaseCommands()
             return await self.read(key, is_tracked=is_tracked)
         try:
             return leases.parse_entry_untrusted(replies[len(first) :])
@@ -263,15 +272,15 @@ class Store:
         If this returns None, the caller must read from the primary, which also reports whether the
         value is being loaded.
         """
-        if self._options.reads == 1:
+        if self._options.read_quorum == 1:
             return None
         if self._pending_invalidations:
             await self._deliver_pending_invalidation(key)
         found = await self._servers_for_key(key).quorum_read(
-            key, self._options.reads, ["INFO", "replication"], ["GET", key], ["PTTL", key]
+            key, self._options.read_quorum, ["INFO", "replication"], ["GET", key], ["PTTL", key]
         )
-        newest = newest_replies_untrusted(found)
-        return None if newest is None else ScriptLeases().parse_entry_untrusted(newest)
+        newest = newest_node_replies_untrusted(found)
+        return None if newest is None else ScriptLeaseCommands().parse_entry_untrusted(newest)
 
     async def invalidate(self, key: bytes) -> None:
         """Delete a key. This process's local copies are invalidated before this returns."""
@@ -286,11 +295,12 @@ class Store:
     ) -> None:
         """Delete the entries whose keys match a pattern, but never the data of other programs.
 
-        A key that is being loaded may not exist yet, so those loads are told by a new `epoch`.
+        A key that is being loaded may not exist yet, so those loads are told by a new
+        `invalidation_epoch`.
         """
-        name = self._options.key(_EPOCHS_KEY)
+        name = self._options.key(_INVALIDATION_EPOCHS_KEY)
         await self.call(name, ["HSET", name, group, new_token()])
-        await self.change(name, ["PEXPIRE", name, TAG_TTL_MS])
+        await self.write_and_invalidate_local(name, ["PEXPIRE", name, TAG_TTL_MS])
 
         async def delete(key: bytes) -> None:
             await self._send_invalidation(key, run_if_unchanged_command(key, MAGIC, "DEL"))
@@ -299,14 +309,17 @@ class Store:
             async for keys in batches:
                 await map_concurrently(filter(should_delete, keys), delete)
 
-    async def epoch(self, group: str) -> object:
+    async def invalidation_epoch(self, group: str) -> object:
         """Return a value that changes when a group, or the group "", is invalidated.
 
         This rarely takes a request, since the server reports changes. Return None on failure.
         """
-        if self._epochs is None or not self._epochs[0].is_current:
-            name = self._options.key(_EPOCHS_KEY)
-            watch = self.watches.on(name)
+        if (
+            self._cached_invalidation_epochs is None
+            or not self._cached_invalidation_epochs[0].is_unchanged
+        ):
+            name = self._options.key(_INVALIDATION_EPOCHS_KEY)
+            watch = self.key_watches.watch_key(name)
             try:
                 found = await self.call_fail_fast(
                     name, ["CLIENT", "CACHING", "YES"], ["HGETALL", name]
@@ -314,12 +327,14 @@ class Store:
             except CacheError:
                 # The other servers must remain usable while this one is down.
                 return None
-            self._epochs = (watch, found if isinstance(found, dict) else {})
-        return self._epochs[1].get(b""), self._epochs[1].get(group.encode())
+            self._cached_invalidation_epochs = (watch, found if isinstance(found, dict) else {})
+        return self._cached_invalidation_epochs[1].get(b""), self._cached_invalidation_epochs[
+            1
+        ].get(group.encode())
 
     # --- waiting for other loaders ----------------------------------------------------------------
 
-    async def loaded(self, key: bytes) -> Entry | None:
+    async def wait_until_loaded(self, key: bytes) -> Entry | None:
         """Wait until a key is no longer marked as loading.
 
         Return its entry if it was read after this call started. Otherwise, return None, and the
@@ -336,7 +351,7 @@ class Store:
     async def _watch_loading_key(self, key: bytes, waiting: _LoadWaiter) -> None:
         try:
             while True:
-                watch = self.watches.on(key)
+                watch = self.key_watches.watch_key(key)
                 waiting.requested_at = monotonic()
                 entry = await self.read(key, is_tracked=True)
                 if entry is None or entry.kind is not EntryKind.LOADING:
@@ -373,7 +388,7 @@ class Store:
                 await self._deliver_pending_invalidation(key)
             _, generation, now = await self._servers_for_key(key).call(
                 key,
-                ["SET", key, _CREATED_PREFIX + new_token(), "NX", "PX", TAG_TTL_MS],
+                ["SET", key, _NEW_TAG_GENERATION_PREFIX + new_token(), "NX", "PX", TAG_TTL_MS],
                 ["GET", key],
                 ["TIME"],
             )
@@ -387,7 +402,10 @@ class Store:
             # If a test has frozen the server's clock, the invalidation never gets older.
             if age_us <= (monotonic() - started_at) * 1e6 and (
                 age_us != 0
-                or self._options.shared.record_invalidation(generation[-TOKEN_BYTES:]) >= started_at
+                or self._options.shared_state.record_tag_invalidation(
+                    generation[-WRITE_TOKEN_BYTES:]
+                )
+                >= started_at
             ):
                 return None
             found[tag] = generation
@@ -399,7 +417,7 @@ class Store:
         await self._send_invalidation(
             key, ["EVAL", _INVALIDATE_TAG_SCRIPT, 1, key, token, TAG_TTL_MS]
         )
-        self._options.shared.record_invalidation(token)
+        self._options.shared_state.record_tag_invalidation(token)
 
     # --- retrying invalidations -------------------------------------------------------------------
 
@@ -412,7 +430,9 @@ class Store:
         given, it's sent instead, and `command` is only used for retries.
         """
         try:
-            await self.change(key, first or command, replicas=self._options.writes - 1)
+            await self.write_and_invalidate_local(
+                key, first or command, replicas=self._options.write_quorum - 1
+            )
         except NotReplicatedError:
             raise
         except (UnavailableError, anyio.get_cancelled_exc_class()):
@@ -428,7 +448,7 @@ class Store:
     async def _deliver_pending_invalidation(self, key: bytes) -> None:
         """Deliver any pending invalidation for a key. This must happen before the key is read."""
         if (command := self._pending_invalidations.get(key)) is not None:
-            await self._servers_for_key(key).read(key, command)
+            await self._servers_for_key(key).call_fail_fast(key, command)
             if self._pending_invalidations.get(key) is command:
                 del self._pending_invalidations[key]
 
@@ -453,7 +473,9 @@ class Store:
 def _invalidation_age_us(generation: Reply, now: Reply) -> float:
     """Return the time since a tag was invalidated, according to its server's clock."""
     match generation, now:
-        case bytes(text), [bytes(seconds), bytes(fraction)] if text.startswith(_INVALIDATED_PREFIX):
+        case bytes(text), [bytes(seconds), bytes(fraction)] if text.startswith(
+            _INVALIDATED_GENERATION_PREFIX
+        ):
             then = text[1 : 1 + _TIMESTAMP_DIGITS]
             # Another program may have written the key. Any value is usable as a generation.
             if not then.isdigit():
@@ -465,7 +487,7 @@ def _invalidation_age_us(generation: Reply, now: Reply) -> float:
 
 async def wait_for_change(watch: KeyWatch, timeout_ms: float) -> None:
     """Wait until a key changes or `left_ms` has passed. A negative value means no timeout."""
-    if watch.is_current:
+    if watch.is_unchanged:
         changed = anyio.Event()
         watch.listeners.append(changed.set)
         # Use a timeout, because the server may not report an expired key promptly.

@@ -14,17 +14,17 @@ from ..common.skipped_time import monotonic
 class KeyWatch:
     """A one-shot watch for the next change of a key."""
 
-    __slots__ = ("__weakref__", "is_current", "listeners", "message")
+    __slots__ = ("__weakref__", "is_unchanged", "listeners", "message")
 
     def __init__(self) -> None:
-        self.is_current = True
+        self.is_unchanged = True
         self.listeners: list[Callable[[], object]] = []
         #: The message that the server sent along with the change, if any.
         self.message = b""
 
-    def changed(self, message: bytes = b"") -> None:
+    def mark_changed(self, message: bytes = b"") -> None:
         """Mark the key as possibly changed, and notify the listeners."""
-        self.is_current = False
+        self.is_unchanged = False
         self.message = message
         listeners, self.listeners = self.listeners, []
         for listener in listeners:
@@ -36,50 +36,50 @@ class KeyWatches:
 
     def __init__(self, channel: bytes = b"") -> None:
         #: This process's private Pub/Sub channel. Each message contains a key and a payload.
-        self.channel = channel
+        self.pubsub_channel = channel
         self._watches: WeakValueDictionary[bytes, KeyWatch] = WeakValueDictionary()
 
-    def on(self, key: bytes) -> KeyWatch:
+    def watch_key(self, key: bytes) -> KeyWatch:
         """Return a watch on a key. The caller must then read the key with tracking enabled."""
         watch = self._watches.get(key)
         if watch is None:
             watch = self._watches[key] = KeyWatch()
         return watch
 
-    def changed(self, key: bytes | None, message: bytes = b"") -> None:
+    def notify_changed(self, key: bytes | None, message: bytes = b"") -> None:
         """Trigger the watch on a key, or all watches if `key` is None."""
         if key is not None:
             watch = self._watches.pop(key, None)
             if watch is not None:
-                watch.changed(message)
+                watch.mark_changed(message)
             return
         watches = list(self._watches.values())
         self._watches.clear()
         for watch in watches:
-            watch.changed()
+            watch.mark_changed()
 
-    def expire(self, key: bytes) -> bool:
+    def invalidate_threadsafe(self, key: bytes) -> bool:
         """Invalidate a key's watch from any thread. If there is one, `changed` must follow."""
         watch = self._watches.get(key)
         if watch is not None:
-            watch.is_current = False
+            watch.is_unchanged = False
         return watch is not None
 
     def discard_after_fork(self) -> None:
         """Invalidate all watches without notifying their listeners, for use after a fork."""
         for watch in self._watches.values():
-            watch.is_current = False
+            watch.is_unchanged = False
         self._watches.clear()
 
 
 class LocalCopy:
     """A value cached in this process."""
 
-    __slots__ = ("until", "value", "watches")
+    __slots__ = ("expires_at", "value", "watches")
 
     def __init__(self, value: object, until: float, watches: tuple[KeyWatch, ...]) -> None:
         self.value: Any = value
-        self.until = until
+        self.expires_at = until
         self.watches = watches
 
 
@@ -97,14 +97,14 @@ class LocalCopies:
     def find(self, call: Hashable) -> LocalCopy | None:
         """Return the copy for a call if it's still valid. Safe to call from any thread."""
         copy = self._copies.get(call)
-        if copy is None or self._clock() >= copy.until:
+        if copy is None or self._clock() >= copy.expires_at:
             return None
         for watch in copy.watches:
-            if not watch.is_current:
+            if not watch.is_unchanged:
                 return None
         return copy
 
-    def keep(self, call: Hashable, value: object, fresh_s: float, watches: list[KeyWatch]) -> None:
+    def store(self, call: Hashable, value: object, fresh_s: float, watches: list[KeyWatch]) -> None:
         """Store a local copy. The watches must have been created before the value was read."""
         if len(self._copies) >= self._size_max and call not in self._copies:
             self._copies.pop(next(iter(self._copies)), None)

@@ -15,10 +15,10 @@ import anyio
 from .batches import LoadBatcher
 
 #: How long a lease is kept for a commit. Other callers are waiting for the value in the meantime.
-_COMMIT_TIMEOUT_S: Final = 2.0
+_COMMIT_WAIT_TIMEOUT_S: Final = 2.0
 
 
-def open_transactions() -> Sequence[Any]:
+def connections_in_transaction() -> Sequence[Any]:
     """Return this thread's Django connections that are in a transaction."""
     # Another thread may be in the middle of importing Django.
     connections = getattr(sys.modules.get("django.db"), "connections", None)
@@ -31,7 +31,7 @@ def open_transactions() -> Sequence[Any]:
     ]
 
 
-def _runs_commit_hooks(connection: Any) -> bool:
+def _has_reliable_commit_hooks(connection: Any) -> bool:
     """Return whether a connection's commit hooks run if, and only if, its transaction commits."""
     # They never run in a transaction that is managed manually. A `TestCase` may run them with
     # `captureOnCommitCallbacks`, and then rolls back.
@@ -43,7 +43,7 @@ def after_commit(
     connections: Sequence[Any], on_commit: Callable[[], None], on_rollback: Callable[[], None]
 ) -> None:
     """Call `on_commit` once all connections have committed, or `on_rollback` if one doesn't."""
-    if not all(map(_runs_commit_hooks, connections)):
+    if not all(map(_has_reliable_commit_hooks, connections)):
         on_rollback()
         return
     waiting = set(range(len(connections)))
@@ -69,16 +69,16 @@ class Transaction:
 
     def __init__(self) -> None:
         #: For each load that waits for the commit: its end, and a function that repeats it.
-        self.loads: list[tuple[anyio.Event, Callable[[], None]]] = []
+        self.loads_awaiting_commit: list[tuple[anyio.Event, Callable[[], None]]] = []
         #: Batches must not mix the arguments of callers that see different data.
-        self.batches: LoadBatcher | None = None
+        self.batcher: LoadBatcher | None = None
         self._is_committed = False
         self._has_timed_out = False
         self._ended: anyio.Event | None = None
 
     async def wait_for_commit(self) -> bool:
         """Wait for the end of the transaction. Return False if it rolls back or takes too long."""
-        with anyio.move_on_after(_COMMIT_TIMEOUT_S) as timeout:
+        with anyio.move_on_after(_COMMIT_WAIT_TIMEOUT_S) as timeout:
             await self._ended_event().wait()
         self._has_timed_out |= timeout.cancelled_caught
         return self._is_committed
@@ -87,7 +87,7 @@ class Transaction:
         """Store the values. If their leases were already released, load them again."""
         self._is_committed = True
         self._ended_event().set()
-        for done, repeat in self.loads:
+        for done, repeat in self.loads_awaiting_commit:
             await done.wait()
             if self._has_timed_out:
                 repeat()

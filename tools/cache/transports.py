@@ -110,7 +110,7 @@ class ProactorTransport(SocketTransport):
         while True:
             await self._has_buffered_data.wait()
             while data := bytes(self._send_buffer[:_CHUNK_BYTES]):
-                with self._while_open():
+                with self._raising_if_closed():
                     await self._loop.sock_sendall(self._socket, data)
                 del self._send_buffer[: len(data)]
             self._has_buffered_data = anyio.Event()
@@ -119,11 +119,11 @@ class ProactorTransport(SocketTransport):
         """Wait for data and return it. After a cancellation, the connection must be closed."""
         # The loop doesn't yield if data has already arrived, which could starve other tasks.
         await anyio.lowlevel.checkpoint()
-        with self._while_open():
+        with self._raising_if_closed():
             return await self._loop.sock_recv(self._socket, _CHUNK_BYTES)
 
     @contextmanager
-    def _while_open(self) -> Iterator[None]:
+    def _raising_if_closed(self) -> Iterator[None]:
         self._check_open()
         try:
             yield
@@ -187,7 +187,7 @@ class TlsTransport:
             self._transport.send(self._outgoing.read())
 
 
-async def connected(host: str, port: int, tls: ssl.SSLContext | None) -> Transport:
+async def connect_tcp(host: str, port: int, tls: ssl.SSLContext | None) -> Transport:
     """Connect to a server, optionally with TLS. Raise OSError on failure."""
     opened = await _connect_happy_eyeballs(host, port)
     loop = maybe_proactor()

@@ -36,7 +36,7 @@ class Codec:
         if (encode is None) != (decode is None):
             raise TypeError("`encode` and `decode` must be specified together")
         self.function_name = getattr(function, "__qualname__", repr(function))
-        self.has_hooks = encode is not None
+        self.has_custom_encoder = encode is not None
         self._function = function
         self._to_builtins, self._from_builtins = encode, decode
         self._decoder: Callable[[bytes | msgspec.Raw], object] | None = None
@@ -46,7 +46,7 @@ class Codec:
             self._build_decoder()
 
     def _build_decoder(self) -> Callable[[bytes | msgspec.Raw], object]:
-        declared = Any if self.has_hooks else _stored_type(self._function)
+        declared = Any if self.has_custom_encoder else _stored_type(self._function)
         self.type_name = declared.__name__ if type(declared) is type else repr(declared)
         try:
             if any(
@@ -78,7 +78,7 @@ class Codec:
         except TypeError as failure:
             hint = (
                 _ENCODE_HOOK_HINT
-                if self.has_hooks
+                if self.has_custom_encoder
                 else f"declare its exact return type; {_UNSUPPORTED_TYPE_HINT}"
             )
             raise self.cannot_store_error(failure, hint) from failure

@@ -19,14 +19,14 @@ from attrs import define, field, frozen
 
 from ...node.platforms.clocks import monotonic
 from ...slots.hashing import key_slot
+from .cache_state import CacheState
 from .entries import ABSENT
 from .errors import LOG, QueueFullError
 from .locks import hold_lock, run_once_per_interval
-from .open_cache import OpenCache
 from .values import Codec
 
 #: Takes a mapping of arguments to new values, where None means deleted.
-Write = Callable[[Any], Awaitable[None]]
+DatabaseWriter = Callable[[Any], Awaitable[None]]
 
 _QUEUE_PARTITIONS: Final = 16
 _SCRIPT_PRELUDE: Final = (
@@ -67,7 +67,7 @@ for i = 1, #ARGV, 2 do
 end
 """
 _DELETED_PAYLOAD: Final = b""
-_LOCK_LEASE_MS: Final = 10_000
+_FLUSH_LOCK_LEASE_MS: Final = 10_000
 #: The maximum number of failed writes per flush. It's enough to isolate a bad change by bisecting a
 #: large batch, but avoids hammering a database that is down.
 _FAILURES_PER_FLUSH_MAX: Final = 12
@@ -78,7 +78,7 @@ _BACKOFF_MAX_S: Final = 600.0
 class _QueuedChange:
     """An unsaved change, as stored in the queue."""
 
-    tag: bytes
+    hash_tag: bytes
     id: bytes
     payload: bytes
 
@@ -87,49 +87,49 @@ class _QueuedChange:
 class WriteBehindQueue:
     """The write-behind queue of one function."""
 
-    open_cache: OpenCache
+    cache_state: CacheState
     name: str
-    write: Write
+    write_to_database: DatabaseWriter
     #: How long a change stays queued before it's written.
     delay_ms: int
     #: The maximum sizes of a batch and of the queue.
-    batch: int
-    limit: int
+    batch_size: int
+    max_pending: int
     #: The number of replicas that must acknowledge a change before `set` returns.
-    replicas: int
+    required_replica_acks: int
     decode_id: Callable[[bytes], object]
     codec: Codec
     #: For each rejected change, the time of the next attempt and the delay after that.
     _backoff_by_id: dict[bytes, tuple[float, float]] = field(factory=dict)
     _failure_count: int = 0
 
-    def place(self, name: str) -> bytes:
+    def key_in_queue_slot(self, name: str) -> bytes:
         """Return the key for a name, with a hash tag that puts it in the same slot as its queue."""
         key = name.encode()
         return b"%b:%b" % (self._hash_tag(key_slot(key) % _QUEUE_PARTITIONS), key)
 
-    async def change(self, key: bytes, argument: object, value: object) -> None:
+    async def enqueue_change(self, key: bytes, argument: object, value: object) -> None:
         """Add a change to the queue."""
         payload = _DELETED_PAYLOAD if value is ABSENT else self.codec.encode(value)
         id = msgspec.msgpack.encode(argument)
-        most = max(1, self.limit // _QUEUE_PARTITIONS)
-        reply = await self.open_cache.store.change(
+        most = max(1, self.max_pending // _QUEUE_PARTITIONS)
+        reply = await self.cache_state.store.write_and_invalidate_local(
             key,
             ["EVAL", _ENQUEUE_SCRIPT, 3, key, *_queue_keys(_hash_tag_of(key)), id, payload, most],
-            replicas=self.replicas,
+            replicas=self.required_replica_acks,
         )
         if reply != 1:
             raise QueueFullError(
-                f"the write-behind queue of {self.name!r} is full ({self.limit} changes)"
+                f"the write-behind queue of {self.name!r} is full ({self.max_pending} changes)"
             )
 
-    async def last(
+    async def queued_value_or_load(
         self, key: bytes, argument: object, load: Callable[[], Awaitable[object]]
     ) -> object:
         """Return the queued value if there is one, and otherwise load it from the database."""
         _, values = _queue_keys(_hash_tag_of(key))
         id = msgspec.msgpack.encode(argument)
-        found = await self.open_cache.store.call(values, ["HGET", values, id])
+        found = await self.cache_state.store.call(values, ["HGET", values, id])
         if not isinstance(found, bytes):
             return await load()
         return ABSENT if found == _DELETED_PAYLOAD else self.codec.decode(found)
@@ -137,11 +137,11 @@ class WriteBehindQueue:
     async def run(self) -> None:
         """Periodically write the changes that are due, while the cache is open."""
         write = partial(self.flush, self.delay_ms)
-        await run_once_per_interval(self.open_cache, f"writing {self.name}", self.delay_ms, write)
+        await run_once_per_interval(self.cache_state, f"writing {self.name}", self.delay_ms, write)
 
     async def flush(self, age_ms: int = 0) -> None:
         """Write all changes that are at least `age_ms` old."""
-        async with hold_lock(self.open_cache, f"writing {self.name}", _LOCK_LEASE_MS, None):
+        async with hold_lock(self.cache_state, f"writing {self.name}", _FLUSH_LOCK_LEASE_MS, None):
             now = monotonic()
             due = [
                 change
@@ -150,12 +150,12 @@ class WriteBehindQueue:
                 if self._backoff_by_id.get(change.id, (0.0, 0.0))[0] <= now
             ]
             self._failure_count = 0
-            for start in range(0, len(due), self.batch):
-                await self._save(due[start : start + self.batch])
+            for start in range(0, len(due), self.batch_size):
+                await self._save(due[start : start + self.batch_size])
 
     async def _due_changes(self, tag: bytes, age_ms: int) -> list[_QueuedChange]:
         queue = _queue_keys(tag)
-        found = await self.open_cache.store.call(
+        found = await self.cache_state.store.call(
             queue[0], ["EVAL", _DUE_CHANGES_SCRIPT, 2, *queue, age_ms]
         )
         assert isinstance(found, list)
@@ -171,7 +171,7 @@ class WriteBehindQueue:
         if self._failure_count >= _FAILURES_PER_FLUSH_MAX:
             return
         try:
-            await self.write(
+            await self.write_to_database(
                 {self.decode_id(each.id): self._decode_value(each) for each in changes}
             )
         except Exception as failure:
@@ -194,10 +194,10 @@ class WriteBehindQueue:
                 failure,
             )
             return
-        for tag in {change.tag for change in changes}:
-            own = [change for change in changes if change.tag == tag]
+        for tag in {change.hash_tag for change in changes}:
+            own = [change for change in changes if change.hash_tag == tag]
             args = [arg for change in own for arg in (change.id, change.payload)]
-            await self.open_cache.store.call(
+            await self.cache_state.store.call(
                 tag, ["EVAL", _REMOVE_SAVED_SCRIPT, 2, *_queue_keys(tag), *args]
             )
             for change in own:
@@ -207,7 +207,7 @@ class WriteBehindQueue:
         return None if change.payload == _DELETED_PAYLOAD else self.codec.decode(change.payload)
 
     def _hash_tag(self, part: int) -> bytes:
-        return self.open_cache.options.key(f"{{{self.name}/{part}}}")
+        return self.cache_state.options.key(f"{{{self.name}/{part}}}")
 
 
 def _hash_tag_of(key: bytes) -> bytes:

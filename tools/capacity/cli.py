@@ -19,7 +19,15 @@ from ..admin.options import add_connection_options
 from ..common.parsing import Parser
 from . import hit_ratio
 from .chart import draw_utilization_chart
-from .model import MAX_UTILIZATION, NO_COSTS, Costs, ExpectedLoad, NodeMachine, Sizing, make_plan
+from .model import (
+    MAX_UTILIZATION,
+    ZERO_OVERHEAD_COSTS,
+    Costs,
+    ExpectedLoad,
+    NodeMachine,
+    Sizing,
+    compute_sizing,
+)
 from .units import (
     format_bytes,
     format_duration,
@@ -149,7 +157,7 @@ def main(arguments: Sequence[str]) -> int:
     if options.hit_ratio is not None:
         print("clustrio capacity: --hit-ratio requires --from HOST:PORT", file=sys.stderr)
         return 2
-    costs = NO_COSTS if options.no_overhead else measured_costs()
+    costs = ZERO_OVERHEAD_COSTS if options.no_overhead else measured_costs()
     workload = ExpectedLoad(
         keys=options.keys or -(-options.data // options.value_size),
         key_bytes=0 if options.no_overhead else options.key_size,
@@ -161,7 +169,7 @@ def main(arguments: Sequence[str]) -> int:
     )
     machine = NodeMachine(options.memory, options.usable_memory, options.network)
     try:
-        plan = make_plan(workload, machine, options.replicas, costs)
+        plan = compute_sizing(workload, machine, options.replicas, costs)
     except ValueError as failure:
         print(f"clustrio capacity: {failure}", file=sys.stderr)
         return 1
@@ -204,7 +212,7 @@ def format_plan(plan: Sizing, costs: Costs) -> list[str]:
         rows.append(("processor", f"{plan.cpu_utilization:.0%}", text))
     if plan.network_bytes_per_s:
         rows.append(("network", f"{format_bytes(plan.network_bytes_per_s)}/s", "per primary"))
-    if costs is not NO_COSTS:
+    if costs is not ZERO_OVERHEAD_COSTS:
         rows += [
             ("disk per node", format_bytes(plan.disk_bytes_per_node),
              "to rewrite the AOF when the memory is full"),
@@ -214,6 +222,6 @@ def format_plan(plan: Sizing, costs: Costs) -> list[str]:
         ]  # fmt: skip
     width = max(len(value) for _, value, _ in rows)
     lines = [f"{name:<14}  {value:<{width}}  {text}".rstrip() for name, value, text in rows]
-    if costs is not NO_COSTS:
+    if costs is not ZERO_OVERHEAD_COSTS:
         lines += ["", f"Measured with Clustrio {costs.version} on {costs.machine}."]
     return lines

@@ -34,7 +34,7 @@ def print_hit_ratio_report(options: argparse.Namespace) -> int:
     if options.json:
         document = {
             "memory_bytes": curve.memory_bytes,
-            "hit_ratio": 1 - curve.now,
+            "hit_ratio": 1 - curve.current_miss_ratio,
             "curve": [
                 {"memory_bytes": round(each * curve.memory_bytes), "hit_ratio": 1 - ratio}
                 for each, ratio in curve.points
@@ -55,7 +55,7 @@ def _fetch_curve(options: argparse.Namespace) -> MissRatioCurve:
         connections = [stack.enter_context(Connection(address, access))]
         if "cluster_enabled:1" in connections[0].call_str("INFO", "cluster"):
             cluster = stack.enter_context(Cluster(address, access))
-            connections = [node.connection for node in cluster.primaries if node.line.slots]
+            connections = [node.connection for node in cluster.primaries if node.nodes_line.slots]
         curves = []
         for connection in connections:
             curves.append(parse_curve(parse_info_fields(connection.call_str("INFO", "stats"))))

@@ -19,7 +19,7 @@ MAX_UTILIZATION: Final = 0.6
 #: The protocol overhead of a request and its reply.
 _PROTOCOL_OVERHEAD_BYTES: Final = 40
 #: The AOF grows to twice the size of the data, and a rewrite then adds a second file.
-_DISK_FACTOR: Final = 3
+_AOF_DISK_SPACE_FACTOR: Final = 3
 
 
 @frozen
@@ -45,7 +45,7 @@ class Costs:
 
 
 #: Costs for a back-of-the-envelope estimate, in which only values take space.
-NO_COSTS: Final = Costs("none", "", 0, 0, 0, 0, 0, math.inf, math.inf)
+ZERO_OVERHEAD_COSTS: Final = Costs("none", "", 0, 0, 0, 0, 0, math.inf, math.inf)
 
 
 @frozen
@@ -104,7 +104,7 @@ class Sizing:
         return self.primaries + self.replicas
 
 
-def make_plan(
+def compute_sizing(
     workload: ExpectedLoad, machine: NodeMachine, replicas_per_primary: int, costs: Costs
 ) -> Sizing:
     """Return the smallest sufficient cluster, with `replicas_per_primary` replicas per primary."""
@@ -145,7 +145,9 @@ def make_plan(
         bytes_per_key=per_key / workload.compression_ratio,
         data_bytes_per_node=per_node,
         uncompressed_bytes_per_node=copied_bytes,
-        disk_bytes_per_node=_DISK_FACTOR * machine.memory_bytes * workload.compression_ratio,
+        disk_bytes_per_node=_AOF_DISK_SPACE_FACTOR
+        * machine.memory_bytes
+        * workload.compression_ratio,
         memory_utilization=(per_node + costs.empty_node_bytes) / machine.memory_bytes,
         cpu_utilization=busy_us / 1e6 / primaries,
         network_bytes_per_s=traffic / primaries,

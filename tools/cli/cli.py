@@ -124,7 +124,7 @@ def main(arguments: Sequence[str]) -> int:
     options.address = ["given"]
     try:
         address = _initial_address(options)
-        access = parse_connection_options(options).for_seed(address)
+        access = parse_connection_options(options).with_seed_tls_hostname(address)
         return _run_session(address, access, options)
     except UsageError as failure:
         print(f"clustrio cli: {failure}", file=sys.stderr)

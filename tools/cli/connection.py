@@ -14,7 +14,7 @@ import hiredis
 from attrs import evolve
 
 from ...node.client.channel import Argument, encode
-from ...node.client.exchange import ClusterRequest, Send
+from ...node.client.cluster_request import ClusterRequest, Send
 from ...node.client.replies import ReplyReader, TypedReply
 from ...node.client.topology import Topology
 from ...slots.address import Address
@@ -48,20 +48,20 @@ class ClusterConnection:
         self.address = address
         self.known_addresses = [address]
         #: The commands queued since MULTI.
-        self.transaction: list[Sequence[bytes]] | None = None
-        self._access = access
+        self.queued_multi_commands: list[Sequence[bytes]] | None = None
+        self._connection_options = access
         self._protocol = protocol
         self._database = database
         self.follows_redirects = follows_redirects
-        self._notify = notify
-        self._wire: RespConnection | None = None
+        self._print_notice = notify
+        self._resp_connection: RespConnection | None = None
         self._reader = ReplyReader()
 
     # --- connections --------------------------------------------------------------------------
 
     def connect(self) -> None:
         """Connect to the current node or any other known node, or raise CannotConnectError."""
-        if self._wire is not None:
+        if self._resp_connection is not None:
             return
         first_failure: OSError | None = None
         for address in [self.address, *(a for a in self.known_addresses if a != self.address)]:
@@ -71,7 +71,9 @@ class ClusterConnection:
                 first_failure = first_failure or failure
                 continue
             if address != self.address:
-                self._notify(f"{self.address} is not responding; connected to {address} instead")
+                self._print_notice(
+                    f"{self.address} is not responding; connected to {address} instead"
+                )
                 self.address = address
             return
         reason = (first_failure and first_failure.strerror) or str(first_failure)
@@ -81,7 +83,7 @@ class ClusterConnection:
         )
 
     def _open(self, address: Address) -> None:
-        self._wire = wire = RespConnection(self._access.open(address))
+        self._resp_connection = wire = RespConnection(self._connection_options.open(address))
         self._reader = ReplyReader(receive=lambda: _receive(wire))
         self._handshake()
         # Blocking commands may wait indefinitely.
@@ -89,7 +91,7 @@ class ClusterConnection:
 
     def _handshake(self) -> None:
         hello = [["HELLO", "3"]] if self._protocol == 3 else []
-        for args in (*self._access.login_commands(self._database), *hello):
+        for args in (*self._connection_options.login_commands(self._database), *hello):
             reply = self._round_trip(args)
             if reply.is_error:
                 self.close()
@@ -97,15 +99,15 @@ class ClusterConnection:
 
     def close(self) -> None:
         """Close the connection; the next command connects again."""
-        if self._wire is not None:
-            self._wire.close()
-        self._wire = self.transaction = None
+        if self._resp_connection is not None:
+            self._resp_connection.close()
+        self._resp_connection = self.queued_multi_commands = None
 
     def direct_connection(self, address: Address) -> "ClusterConnection":
         """Return a connection to just one node, with the same user and database."""
         other = ClusterConnection(
             address,
-            self._access,
+            self._connection_options,
             protocol=self._protocol,
             database=self._database,
             follows_redirects=False,
@@ -140,15 +142,17 @@ class ClusterConnection:
         self.connect()
         deadline_s, lost = time.monotonic() + _FAILOVER_TIMEOUT_S, None
         exchange = ClusterRequest(Topology([self.address]), None, args, retries_only_redirects=True)
-        while isinstance(send := exchange.step, Send):
-            time.sleep(send.pause_ms / 1000)
+        while isinstance(send := exchange.next_step, Send):
+            time.sleep(send.delay_ms / 1000)
             has_timed_out = time.monotonic() > deadline_s
             verb = "is moving to" if send.is_asking else "is served by"
             reason = f"slot {exchange.slot} {verb}"
             if send.address == self.address or self._switch_node(send.address, reason):
                 replies = [self._round_trip(command) for command in send.commands]
-                stays = not self.follows_redirects or bool(self.transaction)
-                exchange.answered([*map(_as_reply_error, replies)], is_last=stays or has_timed_out)
+                stays = not self.follows_redirects or bool(self.queued_multi_commands)
+                exchange.on_replies(
+                    [*map(_as_reply_error, replies)], is_last=stays or has_timed_out
+                )
                 continue
             if has_timed_out:
                 raise CannotConnectError(
@@ -157,8 +161,8 @@ class ClusterConnection:
                 )
             if send.address != lost:
                 lost = send.address
-                self._notify(f"{lost} is not responding; waiting for a replica to take over")
-            exchange.failed(was_sent=False)
+                self._print_notice(f"{lost} is not responding; waiting for a replica to take over")
+            exchange.on_connection_failed(was_sent=False)
             # Also retry temporary errors, since the other nodes need time to complete the failover.
             exchange.retries_only_redirects = False
         self._record_connection_state(args[0].lower(), args, replies[-1])
@@ -166,36 +170,36 @@ class ClusterConnection:
 
     def _is_closed_by_peer(self) -> bool:
         """Return whether the node has closed the connection since the last command."""
-        if self._wire is None or isinstance(self._wire.socket, ssl.SSLSocket):
+        if self._resp_connection is None or isinstance(self._resp_connection.socket, ssl.SSLSocket):
             return False
-        self._wire.socket.setblocking(False)
+        self._resp_connection.socket.setblocking(False)
         try:
-            return not self._wire.socket.recv(1, socket.MSG_PEEK)
+            return not self._resp_connection.socket.recv(1, socket.MSG_PEEK)
         except BlockingIOError:
             return False
         except OSError:
             return True
         finally:
-            self._wire.socket.setblocking(True)
+            self._resp_connection.socket.setblocking(True)
 
     def _switch_node(self, target: Address, reason: str) -> bool:
         """Switch to another node. If it's unreachable, keep the connection and return False.
 
         An empty transaction is moved to the new connection.
         """
-        old = self._wire, self._reader, self.transaction
+        old = self._resp_connection, self._reader, self.queued_multi_commands
         try:
             self._open(target)
         except OSError:
-            self._wire, self._reader, self.transaction = old
+            self._resp_connection, self._reader, self.queued_multi_commands = old
             return False
         if old[0] is not None:
             old[0].close()
         self.address = target
-        self._notify(f"{reason} {target}")
+        self._print_notice(f"{reason} {target}")
         if old[2] is not None:
             self._round_trip([b"MULTI"])
-            self.transaction = []
+            self.queued_multi_commands = []
         return True
 
     def _record_connection_state(
@@ -205,26 +209,28 @@ class ClusterConnection:
         if reply.is_error and name != b"exec":
             return
         if name == b"multi":
-            self.transaction = []
+            self.queued_multi_commands = []
         elif name in (b"exec", b"discard", b"reset"):
-            self.transaction = None
+            self.queued_multi_commands = None
         elif name == b"select":
             self._database = int(args[1])
         elif name == b"hello" and len(args) > 1:
             self._protocol = int(args[1])
         elif name == b"auth":
             *user, password = (arg.decode(errors="surrogateescape") for arg in args[1:])
-            self._access = evolve(self._access, user=user[0] if user else None, password=password)
-        elif self.transaction is not None and reply.value == b"QUEUED":
-            self.transaction.append(args)
+            self._connection_options = evolve(
+                self._connection_options, user=user[0] if user else None, password=password
+            )
+        elif self.queued_multi_commands is not None and reply.value == b"QUEUED":
+            self.queued_multi_commands.append(args)
 
     def _round_trip(self, args: Sequence[Argument]) -> TypedReply:
-        assert self._wire is not None
+        assert self._resp_connection is not None
         try:
-            self._wire.send(args)
+            self._resp_connection.send(args)
             reply = self.read()
             # Push messages may arrive before the reply.
-            while reply.kind == b">" and not _is_subscription(args):
+            while reply.type_byte == b">" and not _is_subscription(args):
                 reply = self.read()
         except BrokenPipeError:
             # Callers must not mistake this for a closed standard output.
@@ -239,7 +245,7 @@ class ClusterConnection:
     def read(self) -> TypedReply:
         """Return the next reply or push message. Raise OSError on failure."""
         try:
-            while (reply := self._reader.read()).kind == b"|":
+            while (reply := self._reader.read()).type_byte == b"|":
                 pass
         except hiredis.ProtocolError as failure:
             raise ConnectionError(str(failure)) from None

@@ -14,7 +14,7 @@ from ...node.dispatch.argument_syntax import Argument, ArgumentType, parse_argum
 from ...node.dispatch.registry import CommandSpec, declared_commands
 
 #: Commands that the prompt implements itself, with their arguments and summaries.
-BUILTIN_COMMANDS: Final = {
+CLIENT_SIDE_COMMANDS: Final = {
     "EXPLAIN": (
         "key | FT.SEARCH index query",
         "Shows where a key is stored and how it is used, or how a search is executed",
@@ -51,14 +51,14 @@ def remaining_syntax_hint(tokens: Sequence[str]) -> str:
     """Return the syntax of the arguments that remain after those already typed."""
     if not tokens:
         return ""
-    if tokens[0].upper() in BUILTIN_COMMANDS:
-        return BUILTIN_COMMANDS[tokens[0].upper()][0] if len(tokens) == 1 else ""
+    if tokens[0].upper() in CLIENT_SIDE_COMMANDS:
+        return CLIENT_SIDE_COMMANDS[tokens[0].upper()][0] if len(tokens) == 1 else ""
     spec, used = find_command(tokens)
     if spec is None:
         return ""
     if spec.subcommands and used == len(tokens) == 1:
         return "subcommand"
-    parts = _argument_syntaxes(spec.args)
+    parts = _argument_syntaxes(spec.args_syntax)
     return " ".join(parts[len(tokens) - used :])
 
 
@@ -89,7 +89,7 @@ def _format_argument_syntax(argument: Argument) -> str:
 
 def usage_line(spec: CommandSpec) -> str:
     """Return a usage line, such as `SET key value [NX|XX] ...`."""
-    return " ".join([command_title(spec), *_argument_syntaxes(spec.args)])
+    return " ".join([command_title(spec), *_argument_syntaxes(spec.args_syntax)])
 
 
 def completions(tokens: Sequence[str], start: str) -> Iterator[tuple[str, str]]:
@@ -97,7 +97,7 @@ def completions(tokens: Sequence[str], start: str) -> Iterator[tuple[str, str]]:
     prefix = start.upper()
     if not tokens:
         names = {name: spec.summary for name, spec in command_specs().items()}
-        names.update({name: summary for name, (_, summary) in BUILTIN_COMMANDS.items()})
+        names.update({name: summary for name, (_, summary) in CLIENT_SIDE_COMMANDS.items()})
     elif tokens[0].upper() == "HELP":
         names = {name: spec.summary for name, spec in command_specs().items()}
     else:
@@ -107,7 +107,7 @@ def completions(tokens: Sequence[str], start: str) -> Iterator[tuple[str, str]]:
         if spec.subcommands and used == len(tokens) == 1:
             names = {name: child.summary for name, child in spec.subcommands.items()}
         elif start:
-            names = dict.fromkeys(_KEYWORD_PATTERN.findall(spec.args), "")
+            names = dict.fromkeys(_KEYWORD_PATTERN.findall(spec.args_syntax), "")
         else:
             return
     for name in sorted(names):
@@ -125,8 +125,8 @@ def help_text(tokens: Sequence[str]) -> str:
             "  Ctrl-C        interrupt a command    quit         exit"
         )
     name = tokens[0].upper()
-    if name in BUILTIN_COMMANDS:
-        args, summary = BUILTIN_COMMANDS[name]
+    if name in CLIENT_SIDE_COMMANDS:
+        args, summary = CLIENT_SIDE_COMMANDS[name]
         return f"{name} {args}\n  {summary}."
     spec, _ = find_command(tokens)
     if spec is None:

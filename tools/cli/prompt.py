@@ -33,7 +33,7 @@ class CommandCompleter(Completer):
             yield Completion(text, start_position=-len(start), display_meta=description)
 
 
-class PrivateHistory(FileHistory):
+class PasswordFilteringHistory(FileHistory):
     """A history file that omits lines with passwords."""
 
     def store_string(self, string: str) -> None:
@@ -64,7 +64,7 @@ def _open_history() -> History:
     except OSError:
         # If the file can't be created, keep the history for this session only.
         return InMemoryHistory()
-    return PrivateHistory(str(path))
+    return PasswordFilteringHistory(str(path))
 
 
 def run_prompt(session: Shell) -> int:
@@ -80,7 +80,7 @@ def run_prompt(session: Shell) -> int:
     )
     print("Press Tab to complete commands. Type 'help' for help or 'quit' to exit.")
     while True:
-        transaction = "" if session.client.transaction is None else " (transaction)"
+        transaction = "" if session.client.queued_multi_commands is None else " (transaction)"
         prompt_text = f"{session.client.address}{transaction}> "
         try:
             line = prompt.prompt([("class:place", prompt_text)])

@@ -4,7 +4,7 @@ from typing import Final
 
 from ...node.client.replies import TypedReply
 
-_INDEX_SUFFIXES: Final = {b"~": "~", b"%": "#"}
+_ITEM_NUMBER_SUFFIX_BY_TYPE: Final = {b"~": "~", b"%": "#"}
 _AGGREGATE_TYPE_NAMES: Final = {b"*": "array", b"%": "hash", b"~": "set", b">": "push"}
 _ESCAPES: Final = {
     ord("\\"): "\\\\",
@@ -42,20 +42,20 @@ def format_pretty(reply: TypedReply, indent: str = "") -> str:
         case (b"-" | b"!", _):
             return f"(error) {reply_text(reply)}"
         case (b":" | b",", _):
-            return f"({'integer' if reply.kind == b':' else 'double'}) {reply_text(reply)}"
+            return f"({'integer' if reply.type_byte == b':' else 'double'}) {reply_text(reply)}"
     return reply_text(reply)
 
 
 def _format_aggregate(reply: TypedReply, indent: str) -> str:
     if not reply.items:
-        return f"(empty {_AGGREGATE_TYPE_NAMES[reply.kind]})"
-    is_map = reply.kind == b"%"
+        return f"(empty {_AGGREGATE_TYPE_NAMES[reply.type_byte]})"
+    is_map = reply.type_byte == b"%"
     count = len(reply.items) // (2 if is_map else 1)
     width = len(str(count))
     inner = indent + " " * (width + 2)
     lines = []
     for number in range(count):
-        head = f"{number + 1:>{width}}{_INDEX_SUFFIXES.get(reply.kind, ')')} "
+        head = f"{number + 1:>{width}}{_ITEM_NUMBER_SUFFIX_BY_TYPE.get(reply.type_byte, ')')} "
         if is_map:
             key, value = reply.items[2 * number : 2 * number + 2]
             text = f"{format_pretty(key, inner)} => {format_pretty(value, inner)}"

@@ -63,7 +63,7 @@ class Shell:
             return True
         if name == b"explain":
             return self._explain(args[1:])
-        if name == b"shutdown" and self.client.transaction is None:
+        if name == b"shutdown" and self.client.queued_multi_commands is None:
             return self._shut_down(args)
         reply, note = shards.call(self.client, args)
         if name in _STREAMING_COMMANDS and not reply.is_error:
@@ -109,7 +109,9 @@ class Shell:
             print(json.dumps(as_json(reply), ensure_ascii=needs_escapes), flush=True)
             return
         names = {b" ".join(args[:count]).lower().decode(errors="replace") for count in (1, 2)}
-        if self._output_format == "raw" or (names & _PLAIN_TEXT_COMMANDS and reply.kind == b"$"):
+        if self._output_format == "raw" or (
+            names & _PLAIN_TEXT_COMMANDS and reply.type_byte == b"$"
+        ):
             sys.stdout.flush()
             sys.stdout.buffer.write(format_raw(reply) + b"\n")
             sys.stdout.buffer.flush()
@@ -156,7 +158,7 @@ class Shell:
         except KeyboardInterrupt:
             self._close_after_interrupt()
         except (CannotConnectError, OSError) as failure:
-            if self.client.transaction:
+            if self.client.queued_multi_commands:
                 print("(error) the connection was lost during the transaction")
             self.client.close()
             print(f"(error) {failure}")

@@ -36,7 +36,7 @@ def call(client: ClusterConnection, args: Sequence[bytes]) -> tuple[TypedReply, 
         primaries
         and name in _FAN_OUT_COMMANDS
         and client.follows_redirects
-        and client.transaction is None
+        and client.queued_multi_commands is None
     ):
         return _merge_replies([_call_on_node(client, address, args) for address in primaries]), ""
     reply = client.call(args)
@@ -96,7 +96,9 @@ def _merge_replies(replies: list[TypedReply]) -> TypedReply:
         return failure
     if isinstance(replies[0].value, int):
         return TypedReply(b":", sum(reply.number for reply in replies))
-    return TypedReply(replies[0].kind, tuple(chain.from_iterable(each.items for each in replies)))
+    return TypedReply(
+        replies[0].type_byte, tuple(chain.from_iterable(each.items for each in replies))
+    )
 
 
 def _is_forwarding_enabled(client: ClusterConnection) -> bool:

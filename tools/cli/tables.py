@@ -12,7 +12,7 @@ from attrs import frozen
 
 from ...node.client.replies import TypedReply
 from ...node.values.numbers import parse_float
-from ..admin.screen import Screen, format_count
+from ..admin.screen import CommandOutput, format_count
 from .replies import escape_unprintable, format_raw
 
 _CELL_LENGTH_MAX: Final = 200
@@ -41,9 +41,11 @@ class Table:
 
     def show(self) -> None:
         """Print the table, with numeric columns right-aligned."""
-        screen = Screen(is_json=False)
+        screen = CommandOutput(is_json=False)
         cells = zip(self.columns, *self.rows, strict=True)
-        screen.print_table([">" * _are_numbers(rest) + name for name, *rest in cells], self.rows)
+        screen.print_table(
+            [">" * _are_all_cells_numeric(rest) + name for name, *rest in cells], self.rows
+        )
         screen.print_result(self.footer, "dim")
 
 
@@ -65,7 +67,7 @@ class _NotTabularError(Exception):
     """The reply cannot be shown as a table."""
 
 
-def _are_numbers(cells: Sequence[str]) -> bool:
+def _are_all_cells_numeric(cells: Sequence[str]) -> bool:
     return all(parse_float(cell.encode()) is not None for cell in cells if cell)
 
 
@@ -111,7 +113,7 @@ def _search_table(args: Sequence[bytes], reply: TypedReply) -> Table:
     columns = (["key", "score"] if b"WITHSCORES" in args[3:] else ["key"]) if is_search else []
     if _UNSUPPORTED_SEARCH_OPTIONS.intersection(args[3:]):
         raise _NotTabularError
-    read = _parse_resp3_documents if reply.kind == b"%" else _parse_resp2_documents
+    read = _parse_resp3_documents if reply.type_byte == b"%" else _parse_resp2_documents
     total, documents, warnings = read(reply, len(columns))
     if not isinstance(total.value, int):
         raise _NotTabularError  # The reply includes a cursor.
@@ -140,7 +142,7 @@ def _parse_resp2_documents(
     if not _require_items(reply):
         raise _NotTabularError
     total, *items = reply.items
-    if size and not any(each.kind == b"*" for each in items):
+    if size and not any(each.type_byte == b"*" for each in items):
         return total, [(cells, ()) for cells in _split_into_groups(items, size)], ()
     return (
         total,
@@ -176,7 +178,7 @@ def _vsim_table(args: Sequence[bytes], reply: TypedReply) -> Table:
         raise _NotTabularError
     columns = ["element", "score"] + ["attributes"] * (b"WITHATTRIBS" in args[4:])
     items = _require_items(reply)
-    if reply.kind == b"%" and "attributes" in columns:
+    if reply.type_byte == b"%" and "attributes" in columns:
         items = [
             each
             for name, details in _split_into_groups(items, 2)

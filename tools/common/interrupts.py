@@ -14,7 +14,7 @@ T = TypeVar("T")
 INTERRUPT_CHECK_S: Final = 0.2
 
 
-def interruptible(items: Iterable[T]) -> Iterator[T]:
+def iterate_interruptibly(items: Iterable[T]) -> Iterator[T]:
     """Yield items that may take indefinitely to arrive, by fetching them in another thread.
 
     If the caller stops early, the thread remains until the process exits.

@@ -23,8 +23,8 @@ class TlsSettings:
     server_name: str | None = None
     #: False with `--insecure`.
     verifies_certificate: bool = True
-    #: The hostname by which the user addressed the cluster; see `for_seed`.
-    seed_name: str | None = None
+    #: The hostname by which the user addressed the cluster; see `with_seed_hostname`.
+    seed_hostname: str | None = None
 
     @cached_property
     def context(self) -> ssl.SSLContext:
@@ -39,17 +39,17 @@ class TlsSettings:
             context.verify_mode = ssl.CERT_NONE
         return context
 
-    def for_seed(self, host: str) -> "TlsSettings":
+    def with_seed_hostname(self, host: str) -> "TlsSettings":
         """Return the settings for all nodes of the cluster that the user addressed as `host`.
 
         Nodes usually announce IP addresses, which certificates rarely contain. Such nodes must
         present a certificate for the name that the user typed.
         """
-        return self if self.seed_name or _is_ip(host) else evolve(self, seed_name=host)
+        return self if self.seed_hostname or _is_ip(host) else evolve(self, seed_hostname=host)
 
     def expected_hostname(self, host: str) -> str:
         """Return the name that the certificate of the server at `host` must have."""
-        return self.server_name or (self.seed_name if _is_ip(host) else None) or host
+        return self.server_name or (self.seed_hostname if _is_ip(host) else None) or host
 
 
 def _is_ip(host: str) -> bool:

@@ -43,7 +43,7 @@ from ...node.platforms import terminal
 DEFAULT_PORT: Final = 7080
 BODY_BYTES_MAX: Final = 64 * 1024
 #: The path prefix of the Data view's static files and API requests.
-DATA_PATH: Final = "/data/"
+DATA_VIEW_URL_PREFIX: Final = "/data/"
 _LOOPBACK: Final = "127.0.0.1"
 #: The number of consecutive ports to try if the default port is in use.
 _PORT_ATTEMPTS: Final = 100
@@ -51,7 +51,10 @@ _CHUNK_BYTES: Final = 64 * 1024
 #: The time limit for receiving a request, and for sending the response.
 _IO_TIMEOUT_S: Final = 30.0
 _CONNECTIONS_MAX: Final = 100
-_STATIC_PACKAGES: Final = {"": "clustrio.tools.laboratory.page", "data": "clustrio.tools.browse"}
+_STATIC_FILE_PACKAGES: Final = {
+    "": "clustrio.tools.laboratory.page",
+    "data": "clustrio.tools.browse",
+}
 #: Excludes backslashes and drive letters, which would leave the directory on Windows.
 _SAFE_FILE_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,99}")
 _CONTENT_TYPES: Final = {
@@ -113,7 +116,7 @@ class WebServer:
         """Listen on `port`, or on a free port if it's None. Raise OSError on failure."""
         self._listeners = _listen(port, host)
         number = self._listeners[0].getsockname()[1]
-        self.guard = AccessGuard(number, secrets.token_hex(16))
+        self.access_guard = AccessGuard(number, secrets.token_hex(16))
         self.url = f"http://{_LOOPBACK}:{number}/"
         self._started = threading.Event()
         self._thread = threading.Thread(
@@ -132,7 +135,7 @@ class WebServer:
 
     # --- in the server thread ---------------------------------------------------------------------
 
-    def begin(self, nursery: trio.Nursery) -> None:
+    def start_offset(self, nursery: trio.Nursery) -> None:
         """Start background tasks. Subclasses may override this."""
 
     async def handle_request(self, request: Request) -> Response | StreamingResponse:
@@ -148,7 +151,7 @@ class WebServer:
         self._connection_count = 0
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            self.begin(nursery)
+            self.start_offset(nursery)
             listeners = [
                 trio.SocketListener(trio.socket.from_stdlib_socket(listener))
                 for listener in self._listeners
@@ -184,7 +187,7 @@ class WebServer:
                         return
                     answer = await self._handle_request_safely(request)
                 except HttpError as refusal:
-                    answer = refusal_response(refusal)
+                    answer = http_error_response(refusal)
                 if not isinstance(answer, Response):
                     await answer(stream)
                     return
@@ -197,12 +200,12 @@ class WebServer:
         try:
             return await self.handle_request(request)
         except HttpError as refusal:
-            return refusal_response(refusal)
+            return http_error_response(refusal)
         except Exception as failure:
             # This is a bug. Log it, and fail only this request.
             traceback.print_exc()
             next_step = "please report this bug and include the terminal output"
-            return refusal_response(HttpError(500, f"internal error: {failure!r}", next_step))
+            return http_error_response(HttpError(500, f"internal error: {failure!r}", next_step))
 
 
 def _listen(requested_port: int | None, host: str) -> list[socket.socket]:
@@ -269,8 +272,8 @@ def static_file_response(path: str) -> Response:
     directory, _, name = path.rpartition("/")
     name = name or "index.html"
     kind = _CONTENT_TYPES.get(name.rpartition(".")[2])
-    if kind is not None and directory in _STATIC_PACKAGES and _SAFE_FILE_NAME.fullmatch(name):
-        file = resources.files(_STATIC_PACKAGES[directory]).joinpath("static", name)
+    if kind is not None and directory in _STATIC_FILE_PACKAGES and _SAFE_FILE_NAME.fullmatch(name):
+        file = resources.files(_STATIC_FILE_PACKAGES[directory]).joinpath("static", name)
         if file.is_file() and not path.startswith("/"):
             return make_response(200, kind, file.read_bytes())
     raise HttpError(404, f"{path[:100]!r} was not found", "start at /")
@@ -284,7 +287,7 @@ def json_response(status: int, value: object) -> Response:
     return make_response(status, "application/json", json.dumps(value).encode() + b"\n")
 
 
-def refusal_response(refusal: HttpError) -> Response:
+def http_error_response(refusal: HttpError) -> Response:
     return json_response(refusal.status, {"error": str(refusal), "next": refusal.hint})
 
 

@@ -1,6 +1,6 @@
 """A headless Chromium controlled via the DevTools protocol over pipes, and a web server.
 
-Console errors and failed resource loads are collected in `Browser.problems`. Waits poll until a
+Console errors and failed resource loads are collected in `Browser.page_errors`. Waits poll until a
 deadline, and then report the condition that wasn't met.
 """
 
@@ -61,9 +61,9 @@ class Browser:
 
     def __init__(self, width: int = 1440, height: int = 900) -> None:
         assert CHROMIUM is not None
-        self.problems: list[str] = []
+        self.page_errors: list[str] = []
         # The browser's child processes may still write to the directory briefly after it exits.
-        self._directory = tempfile.TemporaryDirectory(
+        self._profile_directory = tempfile.TemporaryDirectory(
             prefix="clustrio-", ignore_cleanup_errors=True
         )
         theirs_in, ours_out = os.pipe()
@@ -78,7 +78,7 @@ class Browser:
             "--no-first-run",
             "--disable-background-networking",
             "--hide-scrollbars",
-            f"--user-data-dir={self._directory.name}",
+            f"--user-data-dir={self._profile_directory.name}",
             f"--window-size={width},{height}",
             "about:blank",
         ]
@@ -93,8 +93,8 @@ class Browser:
         )
         os.close(theirs_in)
         os.close(theirs_out)
-        self._out = os.fdopen(ours_out, "wb", buffering=0)
-        self._in = os.fdopen(ours_in, "rb", buffering=0)
+        self._devtools_write_pipe = os.fdopen(ours_out, "wb", buffering=0)
+        self._devtools_read_pipe = os.fdopen(ours_in, "rb", buffering=0)
         self._read_buffer = b""
         self._last_command_id = 0
         self._session = ""
@@ -111,9 +111,9 @@ class Browser:
     def __exit__(self, *exc_info: object) -> None:
         self._process.terminate()
         self._process.wait(30)
-        self._out.close()
-        self._in.close()
-        self._directory.cleanup()
+        self._devtools_write_pipe.close()
+        self._devtools_read_pipe.close()
+        self._profile_directory.cleanup()
 
     # --- the protocol -----------------------------------------------------------------------
 
@@ -124,7 +124,7 @@ class Browser:
         command = {"id": number, "method": method, "params": parameters}
         if self._session:
             command["sessionId"] = self._session
-        self._out.write(json.dumps(command).encode() + b"\0")
+        self._devtools_write_pipe.write(json.dumps(command).encode() + b"\0")
         while True:
             answer = self._receive()
             if answer.get("id") == number:
@@ -134,7 +134,7 @@ class Browser:
 
     def _receive(self) -> Any:
         while b"\0" not in self._read_buffer:
-            data = self._in.read(1 << 20)
+            data = self._devtools_read_pipe.read(1 << 20)
             assert data, "the browser exited"
             self._read_buffer += data
         line, _, self._read_buffer = self._read_buffer.partition(b"\0")
@@ -145,14 +145,14 @@ class Browser:
         match event.get("method"):
             case "Runtime.exceptionThrown":
                 thrown = details["exceptionDetails"]
-                self.problems.append(
+                self.page_errors.append(
                     str(thrown.get("exception", thrown).get("description", thrown))
                 )
             case "Runtime.consoleAPICalled" if details["type"] in ("error", "warning"):
-                self.problems.append(str(details["args"]))
+                self.page_errors.append(str(details["args"]))
             case "Log.entryAdded" if details["entry"]["level"] in ("error", "warning"):
                 entry = details["entry"]
-                self.problems.append(f"{entry['text']} {entry.get('url', '')}")
+                self.page_errors.append(f"{entry['text']} {entry.get('url', '')}")
 
     # --- user actions -----------------------------------------------------------------------------
 
@@ -216,19 +216,19 @@ class Browser:
         """Type into the focused element."""
         self.call("Input.insertText", text=text)
 
-    def wait(self, expression: str, timeout_s: float = _WAIT_TIMEOUT_S) -> Any:
+    def wait_until_truthy(self, expression: str, timeout_s: float = _WAIT_TIMEOUT_S) -> Any:
         """Wait until a JavaScript expression is truthy, and return its value."""
         deadline_s = time.monotonic() + timeout_s
         # DOM elements can't be serialized, so return true instead.
         asked = f"Promise.resolve({expression}).then(it => it instanceof Element || it)"
-        while not (value := self._poll(asked)):
+        while not (value := self._evaluate_unless_navigating(asked)):
             assert time.monotonic() < deadline_s, (
-                f"timed out waiting for: {expression}\n{self.problems}"
+                f"timed out waiting for: {expression}\n{self.page_errors}"
             )
             time.sleep(0.05)
         return value
 
-    def _poll(self, expression: str) -> Any:
+    def _evaluate_unless_navigating(self, expression: str) -> Any:
         """Evaluate an expression, and return None if the page navigates in the meantime."""
         try:
             return self.evaluate(expression)
@@ -237,7 +237,7 @@ class Browser:
                 raise
             return None
 
-    def picture(self, path: Path) -> None:
+    def save_screenshot(self, path: Path) -> None:
         """Save a screenshot."""
         data = self.call("Page.captureScreenshot", format="png")["data"]
         path.write_bytes(base64.b64decode(data))

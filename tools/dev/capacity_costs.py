@@ -18,7 +18,7 @@ from ... import __version__
 from ..capacity.model import Costs
 from ..local.server_process import CLUSTRIO, ServerProcess
 from . import REPOSITORY_ROOT
-from .bench.measure import pin_to_cpu, reserve_server_cpu, run_load
+from .bench.measure import pin_to_cpu, reserve_server_cpu, run_workload_without_setup
 from .bench.migration import METHOD_ATOMIC, move_atomically
 from .bench.migration import measure as move_slots
 from .bench.workloads import Workload
@@ -31,7 +31,7 @@ _KEY_COUNT: Final = 500_000
 _READY_TIMEOUT_S: Final = 120.0
 
 
-def _fill(server: ServerProcess, count: int, *, expires: bool) -> None:
+def _fill_with_keys(server: ServerProcess, count: int, *, expires: bool) -> None:
     """Add keys of 16 bytes with values of 64 bytes."""
     extra = b"$2\r\nEX\r\n$6\r\n100000\r\n" if expires else b""
     arg_count = 5 if expires else 3
@@ -53,13 +53,13 @@ def _measure_memory(*, expires: bool) -> tuple[float, float]:
     """Return the memory usage of an empty node, and the usage per key."""
     with ServerProcess(CLUSTRIO) as server:
         empty = server.rss_bytes()
-        _fill(server, _KEY_COUNT, expires=expires)
+        _fill_with_keys(server, _KEY_COUNT, expires=expires)
         return empty, (server.rss_bytes() - empty) / _KEY_COUNT
 
 
 def _cpu_us_per_request(server: ServerProcess, command: tuple[str, ...]) -> float:
     workload = Workload(command[0], command, 50, 1, 100_000, ())
-    return run_load(server, workload, scale=1.0)["cpu_us"]
+    return run_workload_without_setup(server, workload, scale=1.0)["cpu_us"]
 
 
 def _call_inline(server: ServerProcess, *args: str) -> bytes:
@@ -68,7 +68,7 @@ def _call_inline(server: ServerProcess, *args: str) -> bytes:
         return connection.recv(65536)
 
 
-def measure() -> Costs:
+def measure_costs() -> Costs:
     """Take all measurements, which takes about a minute."""
     processor = reserve_server_cpu()
     empty, plain = _measure_memory(expires=False)
@@ -77,7 +77,7 @@ def measure() -> Costs:
     no_sync_delay = ("--repl-diskless-sync-delay", "0")
     with ServerProcess(CLUSTRIO, no_sync_delay) as primary, ServerProcess(CLUSTRIO) as replica:
         pin_to_cpu(primary, processor)
-        _fill(primary, _KEY_COUNT, expires=False)
+        _fill_with_keys(primary, _KEY_COUNT, expires=False)
         started_s = time.monotonic()
         _call_inline(replica, "REPLICAOF", "127.0.0.1", str(primary.port))
         while b"master_link_status:up" not in _call_inline(replica, "INFO", "replication"):
@@ -104,7 +104,7 @@ def _migration_bytes_per_s(bytes_per_key: float) -> float:
     """Return the migration speed in bytes of memory per second, with an active client."""
     options = argparse.Namespace(slots=2000, keys=50, value_bytes=_VALUE_BYTES, moves=4)
     result, _ = move_slots(METHOD_ATOMIC, options, move_atomically)
-    return float(options.slots * options.keys * bytes_per_key / median(result.seconds))
+    return float(options.slots * options.keys * bytes_per_key / median(result.move_durations_s))
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -112,7 +112,8 @@ def main(arguments: Sequence[str]) -> int:
         print("usage: python -m clustrio.tools.dev.capacity_costs", file=sys.stderr)
         return 2
     lines = [
-        f"{name} = {value!r}".replace("'", '"') for name, value in attrs.asdict(measure()).items()
+        f"{name} = {value!r}".replace("'", '"')
+        for name, value in attrs.asdict(measure_costs()).items()
     ]
     MEASURED_COSTS_PATH.write_text("\n".join(lines) + "\n", encoding="utf-8")
     print(MEASURED_COSTS_PATH.read_text(encoding="utf-8"), end="")

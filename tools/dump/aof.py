@@ -39,11 +39,11 @@ class AofReport:
     path: Path
     size_bytes: int = 0
     #: The length of the file's valid prefix.
-    good_bytes: int = 0
-    has_snapshot: bool = False
-    commands: Counter[str] = field(factory=Counter)
+    valid_prefix_bytes: int = 0
+    has_rdb_preamble: bool = False
+    command_counts: Counter[str] = field(factory=Counter)
     #: The replication ID and offset, if they are recorded at the end of the file.
-    position: StreamPosition | None = None
+    replication_position: StreamPosition | None = None
     problem: str = ""
 
 
@@ -64,15 +64,15 @@ def _scan_aof(file: IO[bytes], report: AofReport) -> None:
     chunk = file.read(_CHUNK_BYTES)
     offset = 0
     if has_rdb_signature(chunk):
-        report.has_snapshot = True
+        report.has_rdb_preamble = True
         snapshot = SnapshotReader(ReadOptions(skips_modules=True), SnapshotSink())
         while chunk and not snapshot.is_done:
             snapshot.feed(chunk)
             chunk = file.read(_CHUNK_BYTES) if not snapshot.is_done else b""
         snapshot.finish()
-        chunk = snapshot.remainder
+        chunk = snapshot.trailing_data
         offset = file.tell() - len(chunk)
-    report.good_bytes = offset
+    report.valid_prefix_bytes = offset
     reader = AofReader(offset)
     #: The start of the current transaction, which is invalid without its EXEC.
     transaction_start: int | None = None
@@ -82,19 +82,23 @@ def _scan_aof(file: IO[bytes], report: AofReport) -> None:
         chunk = b""
         for index, args in enumerate(commands):
             name = args[0].decode("latin-1").upper()
-            report.commands[name] += 1
+            report.command_counts[name] += 1
             if name == "MULTI" and transaction_start is None:
                 transaction_start = reader.offset_of_command(index)
             elif name == "EXEC":
                 transaction_start = None
-        report.good_bytes = reader.offset if transaction_start is None else transaction_start
-        report.position = parse_position_line(reader.trailing_annotation)
+        report.valid_prefix_bytes = (
+            reader.last_command_end_offset if transaction_start is None else transaction_start
+        )
+        report.replication_position = parse_position_line(reader.trailing_annotation)
         if is_eof and not commands:
             break
     if transaction_start is not None:
         report.problem = f"the transaction starting at offset {transaction_start} has no EXEC"
-    elif reader.rest_bytes:
-        report.problem = f"truncated: the last command starts at offset {reader.offset}"
+    elif reader.incomplete_command_bytes:
+        report.problem = (
+            f"truncated: the last command starts at offset {reader.last_command_end_offset}"
+        )
 
 
 def dump_aof(request: DumpOptions) -> bool:
@@ -133,8 +137,8 @@ def _aof_file_paths(path: Path) -> list[Path]:
 
 def _truncate_to_valid_prefix(report: AofReport) -> None:
     """Truncate a file to its valid prefix."""
-    os.truncate(report.path, report.good_bytes)
-    report.size_bytes = report.good_bytes
+    os.truncate(report.path, report.valid_prefix_bytes)
+    report.size_bytes = report.valid_prefix_bytes
     report.problem = ""
 
 
@@ -142,11 +146,12 @@ def _as_json(report: AofReport) -> dict[str, object]:
     return {
         "file": str(report.path),
         "bytes": report.size_bytes,
-        "valid_bytes": report.good_bytes,
-        "snapshot": report.has_snapshot,
-        "commands": dict(report.commands.most_common()),
-        "replication_id": report.position and report.position.identity.decode("latin-1"),
-        "replication_offset": report.position and report.position.offset,
+        "valid_bytes": report.valid_prefix_bytes,
+        "snapshot": report.has_rdb_preamble,
+        "commands": dict(report.command_counts.most_common()),
+        "replication_id": report.replication_position
+        and report.replication_position.replication_id.decode("latin-1"),
+        "replication_offset": report.replication_position and report.replication_position.offset,
         "problem": report.problem or None,
     }
 
@@ -155,12 +160,14 @@ def _print_report(request: DumpOptions, report: AofReport) -> None:
     verdict = report.problem or "ok"
     request.out.write(f"{report.path}: {report.size_bytes} bytes, {verdict}\n")
     if report.problem:
-        request.out.write(f"  valid up to offset {report.good_bytes}\n")
+        request.out.write(f"  valid up to offset {report.valid_prefix_bytes}\n")
     if not request.only_checks:
-        if report.has_snapshot:
+        if report.has_rdb_preamble:
             request.out.write("  starts with an RDB preamble\n")
-        for name, count in report.commands.most_common():
+        for name, count in report.command_counts.most_common():
             request.out.write(f"  {name} {count}\n")
-        if report.position is not None:
-            identity = report.position.identity.decode("latin-1")
-            request.out.write(f"  replication offset {report.position.offset} of {identity}\n")
+        if report.replication_position is not None:
+            identity = report.replication_position.replication_id.decode("latin-1")
+            request.out.write(
+                f"  replication offset {report.replication_position.offset} of {identity}\n"
+            )

@@ -71,8 +71,8 @@ def main(arguments: Sequence[str]) -> int:
         as_json=options.json,
         only_checks=options.check,
         lists_keys=not options.summary,
-        top=max(options.top, 0),
-        truncates_at_error=options.fix,
+        largest_key_count=max(options.top, 0),
+        truncates_at_error=options.repair_cluster,
     )
     try:
         with request.path.open("rb") as file:

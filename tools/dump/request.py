@@ -18,6 +18,6 @@ class DumpOptions:
     #: Whether to list all keys, not only totals.
     lists_keys: bool
     #: The number of largest keys to list.
-    top: int
+    largest_key_count: int
     #: Truncate an AOF at the first error.
     truncates_at_error: bool = False

@@ -32,10 +32,10 @@ class KeyEntry:
     key: bytes
     type_name: str
     encoding: str
-    elements: int
+    element_count: int
     expire_at_ms: int | None = None
     idle_s: int | None = None
-    frequency: int | None = None
+    lfu_frequency: int | None = None
 
     def as_json(self) -> Mapping[str, object]:
         """Return the entry as a JSON object, omitting attributes that are None."""
@@ -45,10 +45,10 @@ class KeyEntry:
             "type": self.type_name,
             "encoding": self.encoding,
             "bytes": self.size_bytes,
-            "elements": self.elements,
+            "elements": self.element_count,
             "expire_at_ms": self.expire_at_ms,
             "idle_s": self.idle_s,
-            "frequency": self.frequency,
+            "frequency": self.lfu_frequency,
         }
         return {name: value for name, value in fields.items() if value is not None}
 
@@ -58,7 +58,7 @@ class KeyEntry:
             self.type_name,
             self.encoding,
             self.size_bytes,
-            self.elements,
+            self.element_count,
             "" if self.expire_at_ms is None else format_unix_time(self.expire_at_ms),
             escape_for_display(self.key),
         )
@@ -83,40 +83,40 @@ def format_unix_time(unix_ms: int) -> str:
 class _KeyStatsCollector(SnapshotSink):
     """Collects statistics about the keys, and prints each key if requested."""
 
-    wants_types = True
+    wants_key_type_and_size = True
 
     def __init__(self, request: DumpOptions) -> None:
-        self._request = request
-        self.version = 0
-        self.metadata: dict[str, str] = {}
-        self.functions: list[str] = []
-        self.modules: Counter[str] = Counter()
-        self.empty_count = 0
+        self._options = request
+        self.rdb_version = 0
+        self.aux_fields: dict[str, str] = {}
+        self.function_sources: list[str] = []
+        self.skipped_module_counts: Counter[str] = Counter()
+        self.empty_key_count = 0
         self.key_count = 0
         self.expiring_count = 0
-        self.databases: Counter[int] = Counter()
+        self.key_counts_by_database: Counter[int] = Counter()
         #: For each type: keys, elements, bytes.
-        self.types: dict[str, list[int]] = {}
+        self.totals_by_type: dict[str, list[int]] = {}
         #: A heap of (size, negated index, entry), so that the earlier key wins a tie.
-        self._biggest: list[tuple[int, int, KeyEntry]] = []
+        self._largest_keys_heap: list[tuple[int, int, KeyEntry]] = []
         self._current_type_and_size = (0, 0)
 
     def on_version(self, version: int) -> None:
-        self.version = version
+        self.rdb_version = version
 
     def on_aux(self, name: bytes, value: bytes) -> None:
-        self.metadata[escape_for_display(name)] = escape_for_display(value)
+        self.aux_fields[escape_for_display(name)] = escape_for_display(value)
 
     def on_function(self, code: bytes) -> None:
-        self.functions.append(code.decode("utf-8", "backslashreplace"))
+        self.function_sources.append(code.decode("utf-8", "backslashreplace"))
 
     def on_module_skipped(self, name: str, key: bytes | None) -> None:
-        self.modules[name] += 1
+        self.skipped_module_counts[name] += 1
 
     def on_empty_key(self, database: int, key: bytes) -> None:
-        self.empty_count += 1
+        self.empty_key_count += 1
 
-    def on_type(self, database: int, key: bytes, type_number: int, size: int) -> None:
+    def on_key_type_and_size(self, database: int, key: bytes, type_number: int, size: int) -> None:
         self._current_type_and_size = (type_number, size)
 
     def on_key(
@@ -131,32 +131,32 @@ class _KeyStatsCollector(SnapshotSink):
         type_number, size = self._current_type_and_size
         name = type_name(value).decode()
         elements = element_count(value)
-        names = VALKEY_TYPE_NAMES if is_valkey_version(self.version) else TYPE_NAMES
+        names = VALKEY_TYPE_NAMES if is_valkey_version(self.rdb_version) else TYPE_NAMES
         entry = KeyEntry(
             *(size, database, key, name, names[type_number], elements),
             *(expire_at_ms, idle_s, frequency),
         )
         self.key_count += 1
-        self.databases[database] += 1
+        self.key_counts_by_database[database] += 1
         self.expiring_count += expire_at_ms is not None
-        totals = self.types.setdefault(name, [0, 0, 0])
+        totals = self.totals_by_type.setdefault(name, [0, 0, 0])
         totals[0] += 1
         totals[1] += elements
         totals[2] += size
-        request = self._request
-        if len(self._biggest) < request.top:
-            heapq.heappush(self._biggest, (size, -self.key_count, entry))
-        elif request.top:
-            heapq.heappushpop(self._biggest, (size, -self.key_count, entry))
+        request = self._options
+        if len(self._largest_keys_heap) < request.largest_key_count:
+            heapq.heappush(self._largest_keys_heap, (size, -self.key_count, entry))
+        elif request.largest_key_count:
+            heapq.heappushpop(self._largest_keys_heap, (size, -self.key_count, entry))
         if request.lists_keys and not request.only_checks:
             self._print_key(entry)
 
-    def biggest(self) -> list[KeyEntry]:
-        return [entry for _, _, entry in sorted(self._biggest, reverse=True)]
+    def largest_keys(self) -> list[KeyEntry]:
+        return [entry for _, _, entry in sorted(self._largest_keys_heap, reverse=True)]
 
     def _print_key(self, entry: KeyEntry) -> None:
-        out = self._request.out
-        if self._request.as_json:
+        out = self._options.out
+        if self._options.as_json:
             separator = ",\n  " if self.key_count > 1 else "\n  "
             out.write(separator + json.dumps(entry.as_json()))
             return
@@ -209,23 +209,25 @@ def _finish_json(
     document: dict[str, object] = {
         "file": str(request.path),
         "format": "rdb",
-        "version": collector.version,
+        "version": collector.rdb_version,
         "bytes": size,
         "trailing_bytes": trailing_bytes,
         "valid": failure is None,
         "error": failure and {"offset": failure.offset, "reason": failure.reason},
-        "metadata": collector.metadata,
-        "functions": collector.functions,
-        "modules": collector.modules,
+        "metadata": collector.aux_fields,
+        "functions": collector.function_sources,
+        "modules": collector.skipped_module_counts,
         "key_count": collector.key_count,
         "expiring_count": collector.expiring_count,
-        "empty_count": collector.empty_count,
-        "databases": {str(number): count for number, count in collector.databases.items()},
+        "empty_count": collector.empty_key_count,
+        "databases": {
+            str(number): count for number, count in collector.key_counts_by_database.items()
+        },
         "types": {
             name: {"keys": keys, "elements": elements, "bytes": total}
-            for name, (keys, elements, total) in sorted(collector.types.items())
+            for name, (keys, elements, total) in sorted(collector.totals_by_type.items())
         },
-        "biggest": [entry.as_json() for entry in collector.biggest()],
+        "biggest": [entry.as_json() for entry in collector.largest_keys()],
     }
     text = json.dumps(document, indent=1)
     if request.lists_keys and not request.only_checks:
@@ -235,21 +237,24 @@ def _finish_json(
 
 
 def _print_summary(request: DumpOptions, collector: _KeyStatsCollector, size: int) -> None:
-    lines = ["", f"{request.path}: RDB version {collector.version}, {size} bytes"]
-    lines += [f"  {name}: {value}" for name, value in collector.metadata.items()]
-    lines += [f"  function library of {len(code)} bytes" for code in collector.functions]
-    lines += [f"  {count} x module {name}" for name, count in collector.modules.items()]
+    lines = ["", f"{request.path}: RDB version {collector.rdb_version}, {size} bytes"]
+    lines += [f"  {name}: {value}" for name, value in collector.aux_fields.items()]
+    lines += [f"  function library of {len(code)} bytes" for code in collector.function_sources]
+    lines += [
+        f"  {count} x module {name}" for name, count in collector.skipped_module_counts.items()
+    ]
     lines.append(
         f"{collector.key_count} keys, {collector.expiring_count} of them with a TTL"
-        + (f"; {collector.empty_count} empty keys" if collector.empty_count else "")
+        + (f"; {collector.empty_key_count} empty keys" if collector.empty_key_count else "")
     )
-    if len(collector.databases) > 1:
+    if len(collector.key_counts_by_database) > 1:
         lines += [
-            f"  db {number}: {count}" for number, count in sorted(collector.databases.items())
+            f"  db {number}: {count}"
+            for number, count in sorted(collector.key_counts_by_database.items())
         ]
-    for name, (keys, elements, total) in sorted(collector.types.items()):
+    for name, (keys, elements, total) in sorted(collector.totals_by_type.items()):
         lines.append(f"  {name}: {keys} keys, {elements} elements, {total} bytes")
-    if biggest := collector.biggest():
+    if biggest := collector.largest_keys():
         lines.append("largest keys:")
         lines += [entry.as_line() for entry in biggest]
     print("\n".join(lines), file=request.out)

@@ -30,29 +30,29 @@ class _BackgroundGarbageCollector:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._user_count = 0
-        self._running: tuple[threading.Thread, threading.Event] | None = None
+        self._thread_and_stop_event: tuple[threading.Thread, threading.Event] | None = None
         #: The application's threshold for young objects. Python's own is 0 in the meantime.
-        self._threshold = 0
+        self._saved_gc_threshold = 0
         self._young_collections = 0
         #: The size of the heap after the last full collection, or its minimum since then.
-        self._baseline_blocks = sys.maxsize
+        self._baseline_heap_blocks = sys.maxsize
 
     def acquire(self) -> None:
         with self._lock:
-            if self._running is None:
+            if self._thread_and_stop_event is None:
                 stop = threading.Event()
                 thread = threading.Thread(None, self._run, THREAD_NAME, [stop], daemon=True)
                 thread.start()
-                self._running, self._threshold = (thread, stop), 0
+                self._thread_and_stop_event, self._saved_gc_threshold = (thread, stop), 0
             self._user_count += 1
             self._suspend_automatic_gc()
 
     def release(self) -> None:
         with self._lock:
             self._user_count -= 1
-            if self._user_count or self._running is None:
+            if self._user_count or self._thread_and_stop_event is None:
                 return
-            thread, stop = self._running
+            thread, stop = self._thread_and_stop_event
             stop.set()
             self._resume_automatic_gc()
         thread.join(_STOP_TIMEOUT_S)
@@ -60,17 +60,17 @@ class _BackgroundGarbageCollector:
     def after_fork(self) -> None:
         """Resume automatic collection in a child process, which has none of our threads."""
         self._lock, self._user_count = threading.Lock(), 0
-        if self._running is not None:
+        if self._thread_and_stop_event is not None:
             self._resume_automatic_gc()
 
     def _suspend_automatic_gc(self) -> None:
         if threshold := gc.get_threshold()[0]:
-            self._threshold = threshold
+            self._saved_gc_threshold = threshold
             gc.set_threshold(0)
 
     def _resume_automatic_gc(self) -> None:
-        self._running = None
-        gc.set_threshold(gc.get_threshold()[0] or self._threshold)
+        self._thread_and_stop_event = None
+        gc.set_threshold(gc.get_threshold()[0] or self._saved_gc_threshold)
 
     def _run(self, stop: threading.Event) -> None:
         while not stop.wait(_INTERVAL_S):
@@ -79,7 +79,7 @@ class _BackgroundGarbageCollector:
                     return
                 # The application may have set a new threshold.
                 self._suspend_automatic_gc()
-            if gc.isenabled() and 0 < self._threshold < gc.get_count()[0]:
+            if gc.isenabled() and 0 < self._saved_gc_threshold < gc.get_count()[0]:
                 self._collect()
 
     def _collect(self) -> None:
@@ -90,10 +90,10 @@ class _BackgroundGarbageCollector:
         self._young_collections = 0
         gc.collect(1)
         blocks = sys.getallocatedblocks()
-        self._baseline_blocks = min(self._baseline_blocks, blocks)
-        if blocks >= _FULL_COLLECTION_GROWTH_FACTOR * self._baseline_blocks:
+        self._baseline_heap_blocks = min(self._baseline_heap_blocks, blocks)
+        if blocks >= _FULL_COLLECTION_GROWTH_FACTOR * self._baseline_heap_blocks:
             gc.collect()
-            self._baseline_blocks = sys.getallocatedblocks()
+            self._baseline_heap_blocks = sys.getallocatedblocks()
 
 
 _COLLECTOR: Final = _BackgroundGarbageCollector()

@@ -3,15 +3,15 @@
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
-from .cluster import PROCESSES, LocalCluster
-from .internal_options import NO_RELAY
+from .cluster import PROCESSES_MODE, LocalCluster
+from .internal_options import NO_RELAY_OPTIONS
 from .node import Node
 from .shape import HOST, slot_ranges
 from .views import take_snapshot, unhealthy_reason, wait_until
 
 
 @contextmanager
-def running(
+def running_nodes(
     clustrio: int = 0,
     redis: int = 0,
     *,
@@ -27,12 +27,12 @@ def running(
     with LocalCluster(
         (clustrio + redis) // (1 + replicas),
         replicas,
-        mode=PROCESSES,
+        mode=PROCESSES_MODE,
         server=dict.fromkeys(range(clustrio + 1, clustrio + redis + 1), "redis-server"),
         formed=formed,
         node_timeout_ms=timeout_ms,
         options=options,
-        _internal=NO_RELAY,
+        _internal=NO_RELAY_OPTIONS,
     ) as cluster:
         yield cluster.nodes
 
@@ -63,7 +63,7 @@ def wait_for_agreement(nodes: Sequence[Node], count: int | None = None) -> None:
 
     def missing() -> str:
         snapshot = take_snapshot(nodes)
-        is_complete = count is None or len(snapshot.views[0].nodes) == count
+        is_complete = count is None or len(snapshot.views[0].cluster_nodes) == count
         return "" if is_complete and snapshot.nodes_agree else "not yet"
 
     wait_until("one view", missing, nodes)

@@ -12,7 +12,7 @@ import hiredis
 import trio
 
 from ...node.client.channel import Argument, Command, Reply
-from ...node.client.exchange import ClusterRequest, Done, Send
+from ...node.client.cluster_request import ClusterRequest, Done, Send
 from ...node.client.topology import Topology
 from ...node.runtime.clients.link import Link
 from ...slots.hashing import key_slot
@@ -65,26 +65,26 @@ class TrioClient:
         slot = key_slot(key if isinstance(key, bytes) else str(key).encode())
         exchange = ClusterRequest(self._topology, slot, arguments)
         with trio.fail_after(self._timeout_s):
-            while isinstance(send := exchange.step, Send):
-                await trio.sleep(send.pause_ms / 1000)
+            while isinstance(send := exchange.next_step, Send):
+                await trio.sleep(send.delay_ms / 1000)
                 # Ignore the host that the nodes announce, which may not be reachable from here.
                 port = send.address[1]
                 try:
                     with trio.fail_after(_REPLY_TIMEOUT_S):
-                        exchange.answered(await self._send_commands(port, send.commands))
+                        exchange.on_replies(await self._send_commands(port, send.commands))
                 except _CONNECTION_ERRORS:
                     await self._close_link(port)
-                    exchange.failed(was_sent=True)
-        if not isinstance(exchange.step, Done):
+                    exchange.on_connection_failed(was_sent=True)
+        if not isinstance(exchange.next_step, Done):
             raise RuntimeError("a retryable request cannot finish without a reply")
-        reply = exchange.step.replies[0]
+        reply = exchange.next_step.replies[0]
         if isinstance(reply, hiredis.ReplyError):
             raise CallError(str(reply))
         return reply
 
     async def _send_commands(self, port: int, commands: Sequence[Command]) -> list[Reply]:
         if port not in self._links:
-            self._links.setdefault(port, await Link.to(self._host, port))
+            self._links.setdefault(port, await Link.connect(self._host, port))
         link = self._links[port]
         async with link.lock:
             return await link.call(commands)

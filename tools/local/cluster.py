@@ -31,7 +31,13 @@ from ...slots.hashing import key_slot
 from ...slots.slotset import SlotSet
 from ..observe.reports import ReportSocket
 from .directories import ClusterDirectory, delete_data
-from .engine import Command, Engine, LaunchSpec, parse_server_command, server_commands_per_node
+from .engine import (
+    CommandLine,
+    LaunchSpec,
+    NodeEngine,
+    parse_server_command,
+    server_commands_per_node,
+)
 from .errors import LocalServerError, NodeStartError, PortInUseError
 from .faults import Fault
 from .internal_options import DEFAULT_INTERNAL_OPTIONS, InternalOptions
@@ -40,23 +46,29 @@ from .node import Node
 from .off_loop import run_in_worker_thread
 from .ports import ReservedClusterPorts
 from .redis_py import import_redis_class
-from .relay import CLIENTS_INDEX, EndpointPair, LinkDelay, LinkFaults, Relay
-from .saved_cluster import check_not_running, requested_shape, resume_plans, save_shape, saved_shape
+from .relay import CLIENTS_ENDPOINT_INDEX, EndpointPair, LinkDelay, LinkFaults, Relay
+from .saved_cluster import (
+    check_not_running,
+    load_saved_shape,
+    requested_shape,
+    restore_node_plans,
+    save_shape,
+)
 from .scripted import ScriptedReply, scripted_error_message
 from .shape import (
     HOST,
     NodePlan,
     Ports,
-    join_options,
+    cluster_join_directives,
     node_options,
     plan_added_node,
     plan_nodes,
     with_absolute_extension_paths,
     write_nodes_conf,
 )
-from .system_load import busy_machine_hint, slowness
+from .system_load import busy_machine_hint, timeout_scale_factor
 from .views import (
-    Snapshot,
+    NodeViewsSnapshot,
     failover_pending_reason,
     fetch_node_view,
     is_in_initial_state,
@@ -76,10 +88,10 @@ if TYPE_CHECKING:
     from .clients import TrioClient
     from .remote import RemoteCluster
 
-THREADS: Final = "threads"
-PROCESSES: Final = "processes"
+THREADS_MODE: Final = "threads"
+PROCESSES_MODE: Final = "processes"
 #: Represents all clients as one side of a network fault.
-CLIENTS_SIDE: Final = "clients"
+CLIENTS_PARTITION_SIDE: Final = "clients"
 #: The node timeout is increased if startup makes no progress for this long.
 _STARTUP_STALL_TIMEOUT_S: Final = 5.0
 #: How many times `reset` restarts the nodes to restore their original roles before giving up.
@@ -116,7 +128,7 @@ class LocalCluster:
         replicas: int | None = None,
         *,
         mode: str | None = None,
-        server: Command | Mapping[int, Command] | None = None,
+        server: CommandLine | Mapping[int, CommandLine] | None = None,
         mix: bool = False,
         formed: bool = True,
         join: bool = False,
@@ -170,16 +182,16 @@ class LocalCluster:
         self._is_formed, self._port = formed, port
         self.is_self_managed = join
         self._requested_directory = None if directory is None else Path(directory)
-        self._is_fresh = fresh
-        self._internal = _internal
+        self._discards_saved_data = fresh
+        self._internal_options = _internal
         #: Receives the events that the nodes report, or None if reporting is disabled.
         self.reports: ReportSocket | None = None
         self._options = _validate_options(options or {})
         self._extra_options = extra_options
         self._start_timeout_s = start_timeout_s
-        self._stack = contextlib.ExitStack()
-        self._plans: list[NodePlan] = []
-        self._engine: Engine | None = None
+        self._exit_stack = contextlib.ExitStack()
+        self._node_plans: list[NodePlan] = []
+        self._engine: NodeEngine | None = None
         self._relay: Relay | None = None
         self._is_altered, self.history = False, []
         self._full_disks: set[int] = set()
@@ -204,33 +216,33 @@ class LocalCluster:
         sockets.raise_descriptor_limit(_MIN_FILE_DESCRIPTORS)
         try:
             self._cluster_directory = ClusterDirectory(self._requested_directory)
-            self._stack.callback(self._cluster_directory.close)
-            if self._internal.reports:
-                self.reports = self._stack.enter_context(ReportSocket())
+            self._exit_stack.callback(self._cluster_directory.close)
+            if self._internal_options.reports_gossip_events:
+                self.reports = self._exit_stack.enter_context(ReportSocket())
             path = self._cluster_directory.path
             is_resumed = self._detect_saved_cluster(path)
             count = self._shape.node_count
             ports = self._ports = ReservedClusterPorts(
                 count,
                 self._port,
-                relayed=self._internal.relayed,
-                direct_clients=not self._internal.relays_clients,
+                relayed=self._internal_options.uses_relay,
+                direct_clients=not self._internal_options.relays_clients,
             )
-            self._stack.callback(ports.close)
+            self._exit_stack.callback(ports.close)
             commands = server_commands_per_node(self._server, count, self.primaries, mix=self._mix)
             self._has_shrunk = self._shape.added < 0
             primaries = self.primaries if self._is_formed and not self._has_shrunk else 0
-            self._plans = plan_nodes(
-                primaries, self.replicas, ports.nodes, path, commands, self.seed
+            self._node_plans = plan_nodes(
+                primaries, self.replicas, ports.node_ports, path, commands, self.seed
             )
             if is_resumed:
-                self._plans = resume_plans(self._plans)
+                self._node_plans = restore_node_plans(self._node_plans)
             self._engine = self._new_engine()
-            self._stack.callback(self._engine.close)
-            if self._internal.relayed:
-                self._relay = Relay(self._plans, self.seed)
-                self._stack.callback(self._relay.close)
-            self.nodes = [Node(plan, self._engine, self) for plan in self._plans]
+            self._exit_stack.callback(self._engine.close)
+            if self._internal_options.uses_relay:
+                self._relay = Relay(self._node_plans, self.seed)
+                self._exit_stack.callback(self._relay.close)
+            self.nodes = [Node(plan, self._engine, self) for plan in self._node_plans]
             self._start_all(is_fresh=not is_resumed)
         except BaseException:
             self.close()
@@ -240,9 +252,9 @@ class LocalCluster:
     def _detect_saved_cluster(self, path: Path) -> bool:
         """Return whether the directory contains a cluster to resume; if so, adopt its shape."""
         check_not_running(path)
-        if self._is_fresh:
-            self._cluster_directory.empty()
-        found = saved_shape(path, *self._requested_shape)
+        if self._discards_saved_data:
+            self._cluster_directory.delete_node_files()
+        found = load_saved_shape(path, *self._requested_shape)
         self._shape = found or self._shape
         return found is not None
 
@@ -263,9 +275,9 @@ class LocalCluster:
         """The number of replicas per primary that the cluster started with."""
         return self._shape.replicas
 
-    def _new_engine(self) -> Engine:
+    def _new_engine(self) -> NodeEngine:
         # Import only the engine that is used, to speed up startup.
-        if self.mode == THREADS:
+        if self.mode == THREADS_MODE:
             from .threads import ThreadEngine
 
             return ThreadEngine()
@@ -275,9 +287,9 @@ class LocalCluster:
 
     def _start_all(self, *, is_fresh: bool) -> None:
         if is_fresh:
-            write_nodes_conf(self._plans, is_formed=self._is_formed)
+            write_nodes_conf(self._node_plans, is_formed=self._is_formed)
         save_shape(self._cluster_directory.path, self._shape)
-        scaled_timeout_ms = round(self._requested_timeout_ms * slowness())
+        scaled_timeout_ms = round(self._requested_timeout_ms * timeout_scale_factor())
         self.node_timeout_ms = max(self.node_timeout_ms, scaled_timeout_ms)
         self._launch(self.nodes, is_fresh=is_fresh)
         self.wait_for_start(is_fresh=is_fresh)
@@ -293,7 +305,12 @@ class LocalCluster:
         own = [*self._options, *with_absolute_extension_paths(self._extra_options(node))]
         if not self.is_self_managed:
             return own
-        return join_options(node.plan, self._plans, self.primaries, self.replicas) + own
+        return (
+            cluster_join_directives(
+                node.launch_plan, self._node_plans, self.primaries, self.replicas
+            )
+            + own
+        )
 
     def _launch(self, nodes: Sequence[Node], *, is_fresh: bool) -> None:
         self._launch_count += 1
@@ -305,14 +322,14 @@ class LocalCluster:
                     self.node_timeout_ms,
                     self._directives(node),
                     keeps_data=not self._cluster_directory.is_temporary,
-                    presets=self._internal.uses_test_presets,
+                    presets=self._internal_options.uses_test_presets,
                 ),
                 f"{self.seed} {self._launch_count} {plan.index}",
                 is_fresh,
                 plan.index in self._full_disks,
-                "" if self.reports is None else self.reports.address,
+                "" if self.reports is None else self.reports.port_and_secret,
             )
-            for node, plan in ((node, self._plans[node.index]) for node in nodes)
+            for node, plan in ((node, self._node_plans[node.index]) for node in nodes)
         ]
         self.engine.start(launches)
         for node in nodes:
@@ -334,14 +351,14 @@ class LocalCluster:
             views = []
             for node in self.nodes:
                 views.append(fetch_node_view(node))
-                if self._internal.on_startup_poll is not None:
-                    self._internal.on_startup_poll(views[-1], len(self.nodes))
+                if self._internal_options.on_startup_poll is not None:
+                    self._internal_options.on_startup_poll(views[-1], len(self.nodes))
             if monotonic() > ends_at_s:
-                if any(line.failure_flag for view in views for line in view.nodes.values()):
+                if any(line.failure_flag for view in views for line in view.cluster_nodes.values()):
                     self._double_node_timeout()
                 # With a higher timeout, nodes take longer to clear a failure flag.
                 ends_at_s = monotonic() + self._stall_timeout_s()
-            snapshot = Snapshot(tuple(views))
+            snapshot = NodeViewsSnapshot(tuple(views))
             return check(self.nodes, snapshot) if self._is_formed else snapshot.unresponsive_summary
 
         return wait_until("the cluster is ready", missing, self.nodes, self._start_timeout_s)
@@ -365,7 +382,7 @@ class LocalCluster:
                 node.is_started = False
             self._engine = None
             self._relay = None
-            self._stack.close()
+            self._exit_stack.close()
 
     def __enter__(self) -> Self:
         return self.start()
@@ -381,7 +398,7 @@ class LocalCluster:
         await run_in_worker_thread(self.close)
 
     @property
-    def engine(self) -> Engine:
+    def engine(self) -> NodeEngine:
         """The engine that runs the nodes. Raises LocalServerError if the cluster is stopped."""
         if self._engine is None:
             raise LocalServerError(_NOT_RUNNING_MESSAGE)
@@ -438,7 +455,7 @@ class LocalCluster:
         """
         make: Callable[..., RedisCluster] = import_redis_class("redis.cluster", "RedisCluster")
         client = make(host=HOST, port=self._first_running_node().port, **options)
-        self._stack.callback(client.close)
+        self._exit_stack.callback(client.close)
         return client
 
     def async_client(self, **options: object) -> "AsyncioRedisCluster":
@@ -468,7 +485,7 @@ class LocalCluster:
 
     # --- inspecting the cluster -------------------------------------------------------------------
 
-    def topology_snapshot(self) -> Snapshot:
+    def topology_snapshot(self) -> NodeViewsSnapshot:
         """Return every node's current view of the cluster."""
         return take_snapshot(self.nodes)
 
@@ -566,14 +583,14 @@ class LocalCluster:
         """
         self._is_altered = True
         plan = self._plan_unconfigured_node(
-            len(self._plans), self._next_ports(), self._plans[0].command
+            len(self._node_plans), self._next_ports(), self._node_plans[0].server_command
         )
-        self._plans.append(plan)
+        self._node_plans.append(plan)
         node = Node(plan, self.engine, self)
         self.nodes.append(node)
         self._launch([node], is_fresh=False)
         if not self.is_self_managed:
-            self.wait_for(lambda: self._introduce(node), f"all nodes know {node}")
+            self.wait_for(lambda: self._meet_new_node(node), f"all nodes know {node}")
         self._record_added_nodes(1)
         return node
 
@@ -585,7 +602,7 @@ class LocalCluster:
         if not self.is_self_managed:
             raise LocalServerError("remove_node() requires a cluster with join=True")
         node = self._stop_node(self.nodes[-1], graceful=True)
-        del self.nodes[-1], self._plans[-1]
+        del self.nodes[-1], self._node_plans[-1]
         shutil.rmtree(node.directory)
         self._record_added_nodes(-1)
 
@@ -598,28 +615,30 @@ class LocalCluster:
         self, index: int, ports: Ports, command: tuple[str, ...] | None
     ) -> NodePlan:
         """Plan an unconfigured node with a previously unused ID."""
-        seed = f"{self.seed} {self._launch_count} {[plan.node_id for plan in self._plans]}"
+        seed = f"{self.seed} {self._launch_count} {[plan.node_id for plan in self._node_plans]}"
         plan = plan_added_node(index, ports, self._cluster_directory.path, command, seed)
         if self._relay is not None:
-            self._relay.add(plan)
+            self._relay.add_node(plan)
         write_nodes_conf([plan], is_formed=False)
         return plan
 
     def _next_ports(self) -> Ports:
-        if len(self._plans) < len(self._ports.nodes):
-            return self._ports.nodes[len(self._plans)]
+        if len(self._node_plans) < len(self._ports.node_ports):
+            return self._ports.node_ports[len(self._node_plans)]
         if self._port is not None:
             with contextlib.suppress(PortInUseError):
-                return self._ports.add(self._port + len(self._plans))
+                return self._ports.add(self._port + len(self._node_plans))
         return self._ports.add()
 
-    def _introduce(self, node: Node) -> bool:
+    def _meet_new_node(self, node: Node) -> bool:
         """Introduce a new node, and return whether it and all running nodes list each other."""
         first = self._first_running_node()
         # Repeat MEET if needed: a handshake expires after the node timeout, and the node may take
         # longer than that to start.
         if all(str(line.address) != node.address for line in first.cluster_nodes().values()):
-            first.call("CLUSTER", "MEET", HOST, node.port, node.plan.ports.announced_bus_port)
+            first.call(
+                "CLUSTER", "MEET", HOST, node.port, node.launch_plan.ports.announced_bus_port
+            )
         others = [other for other in self.nodes if other.is_up]
         ids = {other.node_id for other in others}
         return ids <= node.cluster_nodes().keys() and all(
@@ -634,7 +653,7 @@ class LocalCluster:
         self._slots_at_fault |= owned_slots([node], self.nodes)
         return node
 
-    def _fault(self, node: T, undo: Callable[[], object]) -> Fault[T]:
+    def _make_undoable_fault(self, node: T, undo: Callable[[], object]) -> Fault[T]:
         """Return a fault that is only undone if the cluster hasn't been closed in the meantime."""
         engine = self._engine
         return Fault(node, lambda: self._engine is engine and undo())
@@ -642,12 +661,12 @@ class LocalCluster:
     def kill(self, node: NodeLike) -> Fault[Node]:
         """Simulate a crash (SIGKILL), until the end of the `with` block or `restart()`."""
         node = self._stop_node(self._prepare_fault_target(node), graceful=False)
-        return self._fault(node, partial(self._restart_if_down, node))
+        return self._make_undoable_fault(node, partial(self._restart_if_down, node))
 
     def stop(self, node: NodeLike) -> Fault[Node]:
         """Shut a node down (SIGTERM), until the end of the `with` block or `restart()`."""
         node = self._stop_node(self._prepare_fault_target(node), graceful=True)
-        return self._fault(node, partial(self._restart_if_down, node))
+        return self._make_undoable_fault(node, partial(self._restart_if_down, node))
 
     def _restart_if_down(self, node: Node) -> None:
         """Restart a node, unless it has been restarted or removed in the meantime."""
@@ -666,7 +685,9 @@ class LocalCluster:
             self._relay.close_listeners(node.index)
         return node
 
-    def restart(self, node: NodeLike, *, wait: bool = True, server: Command | None = None) -> Node:
+    def restart(
+        self, node: NodeLike, *, wait: bool = True, server: CommandLine | None = None
+    ) -> Node:
         """Restart a node with its existing files, killing it first if it is running.
 
         wait: whether to wait until the node responds to PING.
@@ -674,8 +695,8 @@ class LocalCluster:
         """
         node = self.node(node)
         if server is not None:
-            node.plan = evolve(node.plan, command=parse_server_command(server))
-            self._plans[node.index] = node.plan
+            node.launch_plan = evolve(node.launch_plan, server_command=parse_server_command(server))
+            self._node_plans[node.index] = node.launch_plan
         if node.is_running:
             self.kill(node)
         self._record_change(f"node {node.number} was restarted")
@@ -699,9 +720,13 @@ class LocalCluster:
         node = self.kill(node).node
         self._record_change(f"node {node.number} lost its disk")
         delete_data(node.directory)
-        unconfigured = self._plan_unconfigured_node(node.index, node.plan.ports, node.plan.command)
+        unconfigured = self._plan_unconfigured_node(
+            node.index, node.launch_plan.ports, node.launch_plan.server_command
+        )
         # Keep the rest of the plan, which `reset` uses to restore the initial state.
-        node.plan = self._plans[node.index] = evolve(node.plan, node_id=unconfigured.node_id)
+        node.launch_plan = self._node_plans[node.index] = evolve(
+            node.launch_plan, node_id=unconfigured.node_id
+        )
         return self.restart(node, wait=wait)
 
     def pause(self, node: NodeLike) -> Fault[Node]:
@@ -716,7 +741,7 @@ class LocalCluster:
         node.disconnect()
         self.engine.pause(node.index)
         node.is_paused = True
-        return self._fault(node, partial(self.resume, node))
+        return self._make_undoable_fault(node, partial(self.resume, node))
 
     def resume(self, node: NodeLike) -> Node:
         """Resume a paused node (SIGCONT)."""
@@ -738,18 +763,20 @@ class LocalCluster:
             )
         return self._relay
 
-    def _indexes(self, side: PartitionSide) -> set[int]:
+    def _endpoint_indexes(self, side: PartitionSide) -> set[int]:
         if isinstance(side, str):
-            if side != CLIENTS_SIDE:
-                raise LocalServerError(f"a side must be a node or {CLIENTS_SIDE!r}, not {side!r}")
-            if not self._internal.relays_clients:
+            if side != CLIENTS_PARTITION_SIDE:
+                raise LocalServerError(
+                    f"a side must be a node or {CLIENTS_PARTITION_SIDE!r}, not {side!r}"
+                )
+            if not self._internal_options.relays_clients:
                 raise LocalServerError(
                     "cannot inject faults into client connections: they bypass the relay"
                 )
-            return {CLIENTS_INDEX}
+            return {CLIENTS_ENDPOINT_INDEX}
         if isinstance(side, Node | int | Fault):
             return {self.node(side).index}
-        return {index for each in side for index in self._indexes(each)}
+        return {index for each in side for index in self._endpoint_indexes(each)}
 
     def links_between(
         self, a: PartitionSide, b: PartitionSide, *, one_way: bool = False
@@ -758,7 +785,9 @@ class LocalCluster:
 
         With `one_way`, only include the links from `a` to `b`.
         """
-        pairs = {(x, y) for x in self._indexes(a) for y in self._indexes(b) if x != y}
+        pairs = {
+            (x, y) for x in self._endpoint_indexes(a) for y in self._endpoint_indexes(b) if x != y
+        }
         return pairs if one_way else pairs | {(y, x) for x, y in pairs}
 
     def partition(
@@ -771,23 +800,27 @@ class LocalCluster:
         """
         # Each side is read several times, which would exhaust a generator.
         a, b = (list(side) if isinstance(side, Iterator) else side for side in (a, b))
-        affected = sorted((self._indexes(a) | self._indexes(b)) - {CLIENTS_INDEX})
+        affected = sorted(
+            (self._endpoint_indexes(a) | self._endpoint_indexes(b)) - {CLIENTS_ENDPOINT_INDEX}
+        )
         self._slots_at_fault |= owned_slots([self.nodes[index] for index in affected], self.nodes)
-        return self._fault(None, self._cut(a, b, one_way=one_way))
+        return self._make_undoable_fault(None, self._cut_links(a, b, one_way=one_way))
 
-    def _cut(
+    def _cut_links(
         self, a: PartitionSide, b: PartitionSide, *, one_way: bool = False
     ) -> Callable[[], None]:
         pairs = self.links_between(a, b, one_way=one_way)
-        sides = [", ".join(map(_side_name, sorted(self._indexes(side)))) for side in (a, b)]
+        sides = [
+            ", ".join(map(_endpoint_name, sorted(self._endpoint_indexes(side)))) for side in (a, b)
+        ]
         self._record_change(f"{sides[0]} was cut off from {sides[1]}")
         return self._add_link_fault(pairs, None)
 
     def _add_link_fault(
         self, pairs: set[EndpointPair], slowness: LinkDelay | None
     ) -> Callable[[], None]:
-        undo = self.relay.run(lambda rules: rules.add(pairs, slowness))
-        return lambda: self.relay.run(lambda rules: undo())
+        undo = self.relay.update_link_faults(lambda rules: rules.add(pairs, slowness))
+        return lambda: self.relay.update_link_faults(lambda rules: undo())
 
     def isolate(self, node: NodeLike, *, clients: bool = False) -> Fault[Node]:
         """Partition a node from all other nodes, until the end of the `with` block or `heal()`.
@@ -796,7 +829,9 @@ class LocalCluster:
         """
         node = self._prepare_fault_target(node)
         others: list[Node | int | str] = [other for other in self.nodes if other is not node]
-        return self._fault(node, self._cut(node, [*others, CLIENTS_SIDE] if clients else others))
+        return self._make_undoable_fault(
+            node, self._cut_links(node, [*others, CLIENTS_PARTITION_SIDE] if clients else others)
+        )
 
     def down(self, node: NodeLike) -> Fault[Node]:
         """Disconnect a node from clients and other nodes, and refuse new connections.
@@ -804,11 +839,15 @@ class LocalCluster:
         The node keeps running, and keeps its data. The outage lasts until the end of the `with`
         block, or until `heal()` is called.
         """
-        self._indexes(CLIENTS_SIDE)  # Raises an error if clients bypass the relay.
+        self._endpoint_indexes(
+            CLIENTS_PARTITION_SIDE
+        )  # Raises an error if clients bypass the relay.
         node = self._prepare_fault_target(node)
         self._record_change(f"node {node.number} was disconnected")
         was_on = self.relay.set_down(node.index, is_on=True)
-        return self._fault(node, lambda: was_on or self.relay.set_down(node.index, is_on=False))
+        return self._make_undoable_fault(
+            node, lambda: was_on or self.relay.set_down(node.index, is_on=False)
+        )
 
     def reject(self, node: NodeLike, *, one_way: bool = False) -> Fault[Node]:
         """Isolate a node with a simulated firewall that refuses and resets connections.
@@ -821,9 +860,9 @@ class LocalCluster:
         self._record_change(
             f"node {node.number} was cut off by a firewall that rejects connections"
         )
-        change = partial(self.relay.set_rejecting, node.index)
+        change = partial(self.relay.set_rejecting_firewall, node.index)
         was_on = change(is_on=True, one_way=one_way)
-        return self._fault(node, lambda: was_on or change(is_on=False))
+        return self._make_undoable_fault(node, lambda: was_on or change(is_on=False))
 
     def heal(self, a: PartitionSide | None = None, b: PartitionSide | None = None) -> None:
         """Remove the network faults between `a` and `b`.
@@ -833,19 +872,25 @@ class LocalCluster:
         if self._relay is None:
             return
         if b is None:
-            for index in self._indexes(self.nodes if a is None else a) - {CLIENTS_INDEX}:
-                self.relay.set_rejecting(index, is_on=False)
+            for index in self._endpoint_indexes(self.nodes if a is None else a) - {
+                CLIENTS_ENDPOINT_INDEX
+            }:
+                self.relay.set_rejecting_firewall(index, is_on=False)
                 self.relay.set_down(index, is_on=False)
         if a is None:
-            self.relay.run(LinkFaults.heal_all)
+            self.relay.update_link_faults(LinkFaults.heal_all)
             return
         pairs = self.links_between(a, self._all_endpoints if b is None else b)
-        self.relay.run(lambda rules: rules.heal(cuts=pairs, slow=pairs))
+        self.relay.update_link_faults(lambda rules: rules.heal(cuts=pairs, slow=pairs))
 
     @property
     def _all_endpoints(self) -> PartitionSide:
         """All endpoints whose links support fault injection."""
-        return [*self.nodes, CLIENTS_SIDE] if self._internal.relays_clients else self.nodes
+        return (
+            [*self.nodes, CLIENTS_PARTITION_SIDE]
+            if self._internal_options.relays_clients
+            else self.nodes
+        )
 
     def slow(
         self,
@@ -865,7 +910,9 @@ class LocalCluster:
         """
         slowness = LinkDelay(latency_ms, jitter_ms, loss)
         pairs = self.links_between(node, self._all_endpoints if towards is None else towards)
-        return self._fault(self._prepare_fault_target(node), self._add_link_fault(pairs, slowness))
+        return self._make_undoable_fault(
+            self._prepare_fault_target(node), self._add_link_fault(pairs, slowness)
+        )
 
     # --- disks ------------------------------------------------------------------------------
 
@@ -878,7 +925,7 @@ class LocalCluster:
         node = self._prepare_fault_target(node)
         undo = partial(self._set_disk_full, node, is_full=node.index in self._full_disks)
         self._set_disk_full(node, is_full=True)
-        return self._fault(node, undo)
+        return self._make_undoable_fault(node, undo)
 
     def free_disk(self, node: NodeLike | None = None) -> None:
         """Undo `fill_disk()` for one node or, by default, for all nodes."""
@@ -993,13 +1040,13 @@ class LocalCluster:
         rule = ScriptedReply(
             scripted_error_message(reply, slot, address), command and command.lower(), slot, times
         )
-        self.engine.script(responder.index, rule)
+        self.engine.set_scripted_reply(responder.index, rule)
         self.history.append(
             (monotonic(), f"node {responder.number} was scripted to reply with {reply}")
         )
         self._has_scripted_replies = True
-        discard = partial(self.engine.discard_script, responder.index, rule)
-        return self._fault(responder, lambda: responder.is_running and discard())
+        discard = partial(self.engine.discard_scripted_reply, responder.index, rule)
+        return self._make_undoable_fault(responder, lambda: responder.is_running and discard())
 
     def clear_injected_errors(self) -> None:
         """Discard all injected errors that haven't been sent yet."""
@@ -1007,7 +1054,7 @@ class LocalCluster:
             return
         for node in self.nodes:
             if node.is_up:
-                self.engine.script(node.index, None)
+                self.engine.set_scripted_reply(node.index, None)
         self._has_scripted_replies = False
 
     # --- resetting --------------------------------------------------------------------------------
@@ -1031,7 +1078,7 @@ class LocalCluster:
         self.free_disk()
         self.clear_injected_errors()
         self._slots_at_fault.clear()
-        if not self._is_altered and is_in_initial_state(self.nodes, self._plans):
+        if not self._is_altered and is_in_initial_state(self.nodes, self._node_plans):
             for node in self.nodes[: self.primaries]:
                 node.call("FLUSHALL")
             self.reset_at_s = monotonic()
@@ -1053,8 +1100,8 @@ class LocalCluster:
             if node.is_running:
                 self._stop_node(node, graceful=False)
         self._shape = evolve(self._shape, added=0)
-        del self.nodes[self._shape.node_count :], self._plans[self._shape.node_count :]
-        self._cluster_directory.empty()
+        del self.nodes[self._shape.node_count :], self._node_plans[self._shape.node_count :]
+        self._cluster_directory.delete_node_files()
         self._is_altered = False
         self.history.clear()
         self._start_all(is_fresh=True)
@@ -1062,10 +1109,14 @@ class LocalCluster:
 
 def _resolve_mode(requested: str | None, server: object) -> str:
     # Threads share the GIL, which is too slow when each of them also has to wait for a CPU.
-    mode = requested or (PROCESSES if server is not None or slowness() > 1 else THREADS)
-    if mode not in (THREADS, PROCESSES):
-        raise LocalServerError(f"mode must be {THREADS!r} or {PROCESSES!r}, not {requested!r}")
-    if mode == THREADS and server is not None:
+    mode = requested or (
+        PROCESSES_MODE if server is not None or timeout_scale_factor() > 1 else THREADS_MODE
+    )
+    if mode not in (THREADS_MODE, PROCESSES_MODE):
+        raise LocalServerError(
+            f"mode must be {THREADS_MODE!r} or {PROCESSES_MODE!r}, not {requested!r}"
+        )
+    if mode == THREADS_MODE and server is not None:
         raise LocalServerError("an external server cannot run in a thread: use mode='processes'")
     return mode
 
@@ -1089,5 +1140,5 @@ def _slot_of(key: str | bytes) -> int:
     return key_slot(key if isinstance(key, bytes) else key.encode())
 
 
-def _side_name(index: int) -> str:
-    return "clients" if index == CLIENTS_INDEX else f"node {index + 1}"
+def _endpoint_name(index: int) -> str:
+    return "clients" if index == CLIENTS_ENDPOINT_INDEX else f"node {index + 1}"

@@ -15,7 +15,7 @@ from attrs import asdict, frozen
 
 from ...node.platforms import connecting
 from .errors import LocalServerError
-from .state_files import DEFAULT_NAME, running_clusters, state_path
+from .state_files import DEFAULT_CLUSTER_NAME, running_clusters, state_path
 
 
 @frozen
@@ -27,7 +27,7 @@ class ControlAddress:
     token: str
 
     @property
-    def page(self) -> str:
+    def page_url(self) -> str:
         """The URL of the live page. The token is in the fragment, which browsers don't send."""
         return f"{self.url}#{self.token}"
 
@@ -42,7 +42,7 @@ def _address_file_path(name: str) -> Path:
 def publish_address(name: str, address: ControlAddress) -> Iterator[str]:
     """Publish a cluster's address to this user's other programs, and yield its unique name."""
     _address_file_path(name).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    for other in _published_names():
+    for other in _published_cluster_names():
         # Remove stale files with our URL. They look alive only because we now use their port.
         if (found := _maybe_live_address(other)) is not None and found.url == address.url:
             _address_file_path(other).unlink(missing_ok=True)
@@ -67,12 +67,16 @@ def publish_address(name: str, address: ControlAddress) -> Iterator[str]:
 def find_control_address(name: str | None = None) -> ControlAddress:
     """Return the control address of a running cluster, or raise LocalServerError."""
     if name is None:
-        running = [each for each in _published_names() if _maybe_live_address(each) is not None]
-        if len(running) > 1 and DEFAULT_NAME not in running:
+        running = [
+            each for each in _published_cluster_names() if _maybe_live_address(each) is not None
+        ]
+        if len(running) > 1 and DEFAULT_CLUSTER_NAME not in running:
             raise LocalServerError(
                 f"several clusters are running; choose one with --name: {', '.join(running)}"
             )
-        name = DEFAULT_NAME if DEFAULT_NAME in running or not running else running[0]
+        name = (
+            DEFAULT_CLUSTER_NAME if DEFAULT_CLUSTER_NAME in running or not running else running[0]
+        )
     address = _maybe_live_address(name)
     if address is None:
         if any(each.is_standalone and each.name == name for each in running_clusters()):
@@ -86,7 +90,7 @@ def find_control_address(name: str | None = None) -> ControlAddress:
     return address
 
 
-def _published_names() -> list[str]:
+def _published_cluster_names() -> list[str]:
     return sorted(path.stem for path in _address_file_path("any").parent.glob("*.json"))
 
 

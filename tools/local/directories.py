@@ -47,7 +47,7 @@ class ClusterDirectory:
         self._remover = children.DirectoryRemover(self.path)
         (self.path / MARKER_FILE).touch()
 
-    def empty(self) -> None:
+    def delete_node_files(self) -> None:
         """Delete the files of the nodes."""
         for directory in node_directories(self.path):
             shutil.rmtree(directory)

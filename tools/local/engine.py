@@ -21,13 +21,13 @@ class LaunchSpec:
     options: Sequence[tuple[str, str]]
     seed: str
     #: Whether the whole cluster is starting for the first time.
-    is_fresh: bool
+    is_first_start: bool
     has_full_disk: bool
     #: Where to send gossip events (see `observe/reports.py`), or empty to disable reporting.
-    reports: str = ""
+    report_address: str = ""
 
 
-class Engine(Protocol):
+class NodeEngine(Protocol):
     """Runs nodes. All methods except `is_alive` require a node in a suitable state."""
 
     def start(self, launches: Sequence[LaunchSpec]) -> None:
@@ -50,10 +50,10 @@ class Engine(Protocol):
     def set_disk_full(self, index: int, *, is_full: bool) -> None:
         """Turn a simulated full disk on or off. May raise NotSupportedError."""
 
-    def script(self, index: int, rule: ScriptedReply | None) -> None:
+    def set_scripted_reply(self, index: int, rule: ScriptedReply | None) -> None:
         """Add a scripted reply, or remove all if `rule` is None. May raise NotSupportedError."""
 
-    def discard_script(self, index: int, rule: ScriptedReply) -> None:
+    def discard_scripted_reply(self, index: int, rule: ScriptedReply) -> None:
         """Remove a scripted reply, unless it has already been used up."""
 
     def close(self) -> None:
@@ -61,10 +61,10 @@ class Engine(Protocol):
 
 
 #: A command line, as a string or a sequence of arguments.
-Command = str | Sequence[str]
+CommandLine = str | Sequence[str]
 
 
-def parse_server_command(server: Command | None) -> tuple[str, ...] | None:
+def parse_server_command(server: CommandLine | None) -> tuple[str, ...] | None:
     """Split and validate the command of an external server. None stands for Clustrio."""
     if server is None:
         return None
@@ -78,7 +78,7 @@ def parse_server_command(server: Command | None) -> tuple[str, ...] | None:
 
 
 def server_commands_per_node(
-    server: Command | Mapping[int, Command] | None, count: int, primaries: int, *, mix: bool
+    server: CommandLine | Mapping[int, CommandLine] | None, count: int, primaries: int, *, mix: bool
 ) -> list[tuple[str, ...] | None]:
     """Return each node's command. With `mix`, primaries and replicas run different servers."""
     if isinstance(server, Mapping):

@@ -20,7 +20,7 @@ def main() -> None:
     EmbeddableServer((), "", own_process=False).plane.close_all()
     gc.collect()
     gc.freeze()
-    launching.serve()
+    launching.run_fork_server()
 
 
 if __name__ == "__main__":

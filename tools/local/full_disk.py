@@ -21,7 +21,7 @@ class FillableDisk(Disk):
     """A disk that can simulate being full."""
 
     def __init__(self, *, is_full: bool = False, own_process: bool = False) -> None:
-        self._own_process = own_process
+        self._has_own_process = own_process
         self._is_full = is_full
 
     def set_full(self, *, is_full: bool) -> None:
@@ -33,8 +33,8 @@ class FillableDisk(Disk):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         return super().write(descriptor, data)
 
-    def give_up(self) -> NoReturn:
+    def exit_on_write_failure(self) -> NoReturn:
         """Stop the node without affecting a program that embeds it."""
-        if self._own_process:
+        if self._has_own_process:
             super().give_up()
         raise NodeAborted

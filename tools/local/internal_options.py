@@ -13,11 +13,11 @@ class InternalOptions:
     """The value of the private `_internal` argument of `LocalCluster`."""
 
     #: Route traffic through the relay, which is required for injecting network faults.
-    relayed: bool = True
+    uses_relay: bool = True
     #: Let clients bypass the relay, so that network faults only affect links between nodes.
-    direct_clients: bool = False
+    clients_bypass_relay: bool = False
     #: Make the nodes report their gossip decisions (see `observe/reports.py`).
-    reports: bool = False
+    reports_gossip_events: bool = False
     #: Use settings for tests: no snapshots, no sync delay, DEBUG enabled, no fast failover.
     uses_test_presets: bool = True
     #: Called during startup with the view of each polled node and the total number of nodes.
@@ -26,9 +26,9 @@ class InternalOptions:
     @property
     def relays_clients(self) -> bool:
         """Whether client connections go through the relay."""
-        return self.relayed and not self.direct_clients
+        return self.uses_relay and not self.clients_bypass_relay
 
 
 DEFAULT_INTERNAL_OPTIONS: Final = InternalOptions()
 #: For clusters that need no network faults, and run faster without the relay.
-NO_RELAY: Final = InternalOptions(relayed=False)
+NO_RELAY_OPTIONS: Final = InternalOptions(uses_relay=False)

@@ -11,7 +11,7 @@ from .node import Node
 from .shape import HOST
 from .views import wait_until
 
-_MIGRATE_BATCH: Final = 100
+_MIGRATE_BATCH_KEYS: Final = 100
 _MIGRATE_TIMEOUT_MS: Final = 5000
 
 
@@ -57,7 +57,7 @@ def _move_keys_in_database(source: Node, target: Node, slot: int, database: int)
     options = (database, _MIGRATE_TIMEOUT_MS, "REPLACE", "KEYS")
     with closing(source.connect(database)) as connection:
         while True:
-            keys = connection.call("CLUSTER", "GETKEYSINSLOT", slot, _MIGRATE_BATCH)
+            keys = connection.call("CLUSTER", "GETKEYSINSLOT", slot, _MIGRATE_BATCH_KEYS)
             if not isinstance(keys, Sequence) or not keys:
                 return moved
             key_names = [key for key in keys if isinstance(key, bytes)]

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Protocol, Self, TypeVar
 from ...node.client.nodes import ClusterNodesLine, myself_line, parse_info_fields, parse_nodes
 from ..common.wire import Argument, LocalConnection, Reply
 from .directories import LOG_FILE
-from .engine import Engine
+from .engine import NodeEngine
 from .errors import NodeDownError
 from .faults import Fault
 from .redis_py import import_redis_class
@@ -49,8 +49,8 @@ class Node:
     a `Fault`, which you can use in a `with` statement to undo it.
     """
 
-    def __init__(self, plan: NodePlan, engine: Engine, cluster: NodeOperations) -> None:
-        self.plan = plan
+    def __init__(self, plan: NodePlan, engine: NodeEngine, cluster: NodeOperations) -> None:
+        self.launch_plan = plan
         self._engine = engine
         self._cluster = cluster
         self._connection: LocalConnection | None = None
@@ -65,14 +65,14 @@ class Node:
     @property
     def index(self) -> int:
         """The node's index in `cluster.nodes`. The initial primaries come first."""
-        return self.plan.index
+        return self.launch_plan.index
 
     @property
     def number(self) -> int:
         """The node's number, starting at 1, as used by `cluster.node()`, reports and
         directories.
         """
-        return self.plan.number
+        return self.launch_plan.number
 
     @property
     def host(self) -> str:
@@ -82,12 +82,12 @@ class Node:
     @property
     def is_clustrio(self) -> bool:
         """Whether the node runs Clustrio, and can therefore report its gossip events."""
-        return self.plan.command is None
+        return self.launch_plan.server_command is None
 
     @property
     def port(self) -> int:
         """The port that clients connect to."""
-        return self.plan.ports.announced_port
+        return self.launch_plan.ports.announced_port
 
     @property
     def address(self) -> str:
@@ -107,12 +107,12 @@ class Node:
     @property
     def directory(self) -> Path:
         """The directory that contains the node's files."""
-        return self.plan.directory
+        return self.launch_plan.directory
 
     @property
     def node_id(self) -> str:
         """The cluster node ID that the node was started with."""
-        return self.plan.node_id
+        return self.launch_plan.node_id
 
     @property
     def is_running(self) -> bool:
@@ -175,7 +175,7 @@ class Node:
 
     def connect(self, database: int = 0) -> LocalConnection:
         """Open a new connection to the node. The caller is responsible for closing it."""
-        caller = LocalConnection(self.plan.ports.port, _COMMAND_TIMEOUT_S)
+        caller = LocalConnection(self.launch_plan.ports.port, _COMMAND_TIMEOUT_S)
         if database:
             caller.call("SELECT", database)
         return caller
@@ -229,7 +229,7 @@ class Node:
 
     def log(self) -> str:
         """Return the contents of the node's log file."""
-        path = self.plan.directory / LOG_FILE
+        path = self.launch_plan.directory / LOG_FILE
         return path.read_text("utf-8", errors="replace") if path.exists() else ""
 
     def disconnect(self) -> None:

@@ -15,7 +15,7 @@ import trio
 
 from ...node.config import ConfigError
 from ...node.platforms import children, files, signals, threads
-from ...node.runtime.clients.idle import IdleClock
+from ...node.runtime.clients.idle import ServeWhileIdleClock
 from ...node.runtime.clients.listeners import CannotListenError
 from ...node.runtime.system.crashes import exit_on_out_of_memory
 from ...node.runtime.system.garbage import tune_garbage_collector
@@ -35,9 +35,9 @@ def main() -> NoReturn:
         fault_pipe, confirmation_pipe = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb", 0)
         launch = json.loads(fault_pipe.readline())
         os.chdir(launch["directory"])
-        _redirect(os.open(os.devnull, os.O_RDONLY), 0)
+        _redirect_streams(os.open(os.devnull, os.O_RDONLY), 0)
         log = Path(launch["directory"], LOG_FILE)
-        _redirect(files.open_descriptor(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND), 1, 2)
+        _redirect_streams(files.open_descriptor(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND), 1, 2)
         code = _serve(launch, fault_pipe, confirmation_pipe)
     except BaseException as failure:
         os.write(2, f"The node failed: {failure!r}\n".encode())
@@ -45,7 +45,7 @@ def main() -> NoReturn:
         os._exit(code)
 
 
-def _redirect(descriptor: int, *streams: int) -> None:
+def _redirect_streams(descriptor: int, *streams: int) -> None:
     for stream in streams:
         os.dup2(descriptor, stream)
     os.close(descriptor)
@@ -53,17 +53,17 @@ def _redirect(descriptor: int, *streams: int) -> None:
 
 def _serve(launch: Mapping[str, Any], fault_pipe: IO[bytes], confirmation_pipe: IO[bytes]) -> int:
     disk = FillableDisk(is_full=launch["has_full_disk"], own_process=True)
-    if children.CAN_LIMIT_WRITES and launch["has_full_disk"]:
-        children.limit_writes(os.getpid(), is_limited=True)
+    if children.CAN_BLOCK_FILE_WRITES and launch["has_full_disk"]:
+        children.set_file_writes_blocked(os.getpid(), is_limited=True)
     try:
         server = EmbeddableServer(
             launch["options"],
             launch["seed"],
             own_process=True,
-            disk=None if children.CAN_LIMIT_WRITES else disk,
+            disk=None if children.CAN_BLOCK_FILE_WRITES else disk,
             origin=launch["origin"],
         )
-        server.prepare(is_fresh=launch["is_fresh"], reports=launch["reports"])
+        server.listen_and_load_config(is_fresh=launch["is_fresh"], reports=launch["reports"])
         keep_title_updated(server.machine.config, SERVER_NAME, "")
     except ConfigError as failure:
         os.write(2, failure.fatal_message(REDIS_VERSION).encode() + b"\n")
@@ -93,7 +93,7 @@ def _serve(launch: Mapping[str, Any], fault_pipe: IO[bytes], confirmation_pipe: 
         return await server.run()
 
     with exit_on_out_of_memory(server.log):
-        return trio.run(serve, clock=IdleClock(server.plane))
+        return trio.run(serve, clock=ServeWhileIdleClock(server.plane))
 
 
 def _update_scripted_replies(

@@ -21,7 +21,7 @@ from ...node.config import Config
 from ...node.data.database import Database
 from ...node.dispatch.registry import Command, Flag
 from ...node.errors import CommandError
-from ...node.observe.traffic import all_commands
+from ...node.observe.traffic import all_commands_and_subcommands
 from ...node.platforms import users
 from ...node.platforms.clocks import monotonic
 from ...node.replication.shutdown import Shutdown, ShutdownOptions
@@ -46,13 +46,13 @@ _RESET_COMMANDS: Final = (
 )
 _SCRIPT_RESET_COMMANDS: Final = (b"SCRIPT FLUSH SYNC", b"FUNCTION FLUSH SYNC")
 #: Keyless commands that only affect data, scripts and per-client state.
-_HARMLESS_GROUPS: Final = ("connection", "generic", "pubsub", "scripting", "transactions")
-_HARMLESS_COMMANDS: Final = ("command", "dbsize", "flushall", "flushdb", "info", "time")
+_RESETTABLE_COMMAND_GROUPS: Final = ("connection", "generic", "pubsub", "scripting", "transactions")
+_RESETTABLE_COMMANDS: Final = ("command", "dbsize", "flushall", "flushdb", "info", "time")
 #: When the server is being closed or reset, scripts that have run this long are stopped.
 _SCRIPT_STOP_AFTER_MS: Final = 1000
 _TCP_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
-_GET_CALL_COUNT: Final = attrgetter("statistics.calls")
-_OTHER_USER_ERROR: Final = (
+_CALL_COUNT_GETTER: Final = attrgetter("statistics.calls")
+_OTHER_OS_USER_ERROR: Final = (
     "-DENIED This server has no password, so it only accepts connections from the OS user who "
     "started it. To serve other users, set the requirepass option.\r\n"
 )
@@ -74,13 +74,17 @@ def _all_expired_keys(database: Database) -> Iterable[bytes]:
     return found
 
 
-def _is_undone_by_clearing(command: Command) -> bool:
-    """Return whether `clear()` is certain to undo all effects of a command."""
+def _is_undone_by_reset(command: Command) -> bool:
+    """Return whether `reset_to_initial_state()` is certain to undo all effects of a command."""
     spec = command.spec
     if Flag.ADMIN in spec.flags or spec.full_name.lower().startswith("ft."):
         return False
     has_keys = spec.key_range[0] > 0 or Flag.MOVABLEKEYS in spec.flags
-    return has_keys or spec.group in _HARMLESS_GROUPS or spec.full_name in _HARMLESS_COMMANDS
+    return (
+        has_keys
+        or spec.group in _RESETTABLE_COMMAND_GROUPS
+        or spec.full_name in _RESETTABLE_COMMANDS
+    )
 
 
 def _shut_down_socket(each: socket.socket) -> None:
@@ -90,7 +94,7 @@ def _shut_down_socket(each: socket.socket) -> None:
         socket.socket.shutdown(each, socket.SHUT_RDWR)
 
 
-def _is_external(connection: Connection) -> bool:
+def _is_from_listener(connection: Connection) -> bool:
     """Return whether a connection came from a listener, rather than from a part of the node."""
     is_named = connection.session.local_address != ":0"
     return is_named and connection.socket.type == socket.SOCK_STREAM
@@ -130,8 +134,8 @@ class EmbeddableServer(Server):
             # Make the paths absolute, or they would be relative to the host program's working
             # directory.
             for directive in (Config.dbfilename, Config.appenddirname):
-                config.put(
-                    directive, os.path.join(config.dir, getattr(config, directive.attribute))
+                config.set_without_hooks(
+                    directive, os.path.join(config.dir, getattr(config, directive.attribute_name))
                 )
         super().__init__(
             config,
@@ -144,26 +148,26 @@ class EmbeddableServer(Server):
             self.machine.log.warning(config.warnings.pop(0))
         # Elections and gossip use this generator; commands use true randomness.
         self.gossip_rng = random.Random(seed)
-        self._own_process = own_process
-        self._reporter: Reporter | None = None
-        #: Set by the thread that waits for `clear` or `save_for_shutdown`.
-        self.stops_scripts = False
+        self._has_own_process = own_process
+        self._event_reporter: Reporter | None = None
+        #: Set by the thread that waits for `reset_to_initial_state` or `save_for_shutdown`.
+        self.should_stop_slow_scripts = False
         #: Whether the dataset contains partial writes from an interrupted script.
         self._has_partial_script_writes = False
-        self._is_down = False
-        self.machine.parts[RunningScript].run_time_listeners.append(self._stop_script_if_slow)
-        self._checks_users = is_private and users.can_identify_peers()
+        self._refuses_clients = False
+        self.machine.parts[RunningScript].elapsed_time_callbacks.append(self._stop_script_if_slow)
+        self._rejects_other_os_users = is_private and users.can_identify_peers()
         # The host program may change its effective user later.
-        self._owner = users.current_user() if self._checks_users else ""
-        if is_private and not self._checks_users and not config.requirepass:
+        self._owner_os_user = users.current_user() if self._rejects_other_os_users else ""
+        if is_private and not self._rejects_other_os_users and not config.requirepass:
             self.log.warning(
                 "This system can't identify the user of a connection, so all users of this "
                 "machine can access the server. Set the requirepass option to prevent that."
             )
 
-    def admit(self, client: socket.socket) -> str | None:
+    def client_rejection_error(self, client: socket.socket) -> str | None:
         """Return the reason for rejecting a client, or None to accept it."""
-        if self._is_down:
+        if self._refuses_clients:
             # Only the plain TCP port is closed. TLS and Unix sockets hang up without a reply, and
             # the HTTP port responds with an error.
             return ""
@@ -173,11 +177,15 @@ class EmbeddableServer(Server):
         )
         # Access to a Unix socket is controlled by file permissions.
         is_tcp = client.family in _TCP_FAMILIES
-        if refusal is None and is_protected and self._checks_users and is_tcp:
-            return None if users.is_connection_from_user(client, self._owner) else _OTHER_USER_ERROR
+        if refusal is None and is_protected and self._rejects_other_os_users and is_tcp:
+            return (
+                None
+                if users.is_connection_from_user(client, self._owner_os_user)
+                else _OTHER_OS_USER_ERROR
+            )
         return refusal
 
-    def prepare(self, *, is_fresh: bool, reports: str = "") -> None:
+    def listen_and_load_config(self, *, is_fresh: bool, reports: str = "") -> None:
         """Open the listeners and load nodes.conf. Gossip events are sent to `reports`."""
         self.open_listeners()
         self.script = ScriptedReplies(self.machine)
@@ -185,26 +193,26 @@ class EmbeddableServer(Server):
         if is_fresh and cluster is not None:
             skip_startup_delay(cluster.core.state, int(monotonic() * 1000))
         if reports and cluster is not None:
-            self._reporter = Reporter(reports, cluster.core.node_id)
-            self.machine.observers.append(self._reporter.report)
+            self._event_reporter = Reporter(reports, cluster.core.node_id)
+            self.machine.observers.append(self._event_reporter.report)
 
-    def advance(self, milliseconds: int) -> None:
+    def advance_clock(self, milliseconds: int) -> None:
         """Move the clock forward, and immediately run everything that has become due."""
         machine = self.machine
-        machine.clock.ahead_ms += milliseconds
+        machine.clock.advanced_by_ms += milliseconds
         update_clock(machine.clock)
         machine.tick(lambda: False)
         # The timer defers some expired keys, which would be visible via DBSIZE and notifications.
         for database in machine.keyspace.existing_databases():
-            if not (database.is_replica or machine.clock.is_paused):
+            if not (database.is_replica or machine.clock.are_clients_paused):
                 for key in _all_expired_keys(database):
                     database.remove_expired(key)
         machine.keyspace.effects.deliver(is_one=False)
-        self.plane.flush_awake()
+        self.plane.flush_woken_clients()
 
-    def set_down(self, is_down: bool) -> None:
+    def set_refusing_clients(self, is_down: bool) -> None:
         """Disconnect all clients and refuse new ones, or start accepting clients again."""
-        if is_down == self._is_down:
+        if is_down == self._refuses_clients:
             return
         if is_down:
             for listener in [each for each in self.listeners if each.family in _TCP_FAMILIES]:
@@ -212,21 +220,25 @@ class EmbeddableServer(Server):
                 self.listeners.remove(listener)
                 _shut_down_socket(listener)
                 listener.close()
-            for connection in list(filter(_is_external, self.plane.connections.values())):
+            for connection in list(filter(_is_from_listener, self.plane.connections.values())):
                 _shut_down_socket(connection.socket)
-                self.plane.close(connection)
+                self.plane.close_connection(connection)
         else:
             for listener in open_tcp_listeners(self.config, self.config.port, self.log):
                 self.listeners.append(listener)
-                self.plane.listen(listener, self.admit)
-        self._is_down = is_down
+                self.plane.listen(listener, self.client_rejection_error)
+        self._refuses_clients = is_down
 
-    def divert_clients(self, adopt: Callable[[socket.socket, socket.socket], None]) -> None:
-        """Pass all current and future client connections through a relay, until `clear()`."""
+    def route_clients_via_relay(
+        self, adopt: Callable[[socket.socket, socket.socket], None]
+    ) -> None:
+        """Pass all current and future client connections through a relay, until
+        `reset_to_initial_state()`.
+        """
 
         def divert(connection: Connection) -> None:
-            if _is_external(connection):
-                adopt(*self.plane.divert(connection))
+            if _is_from_listener(connection):
+                adopt(*self.plane.split_for_proxying(connection))
 
         if self.plane.on_connection is None:
             self.plane.on_connection = divert
@@ -235,7 +247,7 @@ class EmbeddableServer(Server):
 
     def command_names(self) -> list[str]:
         """Return the lowercase names of all commands, with subcommands as in `config|get`."""
-        return [each.full_name for each in all_commands(self.machine.gate)]
+        return [each.full_name for each in all_commands_and_subcommands(self.machine.gate)]
 
     def ignore_frozen_time(self) -> None:
         """Keep the clock running when a test freezes time."""
@@ -244,57 +256,65 @@ class EmbeddableServer(Server):
 
     def _stop_script_if_slow(self, elapsed_ms: int) -> None:
         """Stop a slow script like SCRIPT KILL, or like SHUTDOWN NOSAVE if it has written data."""
-        if not self.stops_scripts or elapsed_ms < _SCRIPT_STOP_AFTER_MS:
+        if not self.should_stop_slow_scripts or elapsed_ms < _SCRIPT_STOP_AFTER_MS:
             return
         running = self.machine.parts[RunningScript]
         running.must_stop = True
         if running.has_written:
-            running.abandon()
+            running.abort_for_shutdown()
             if not self._has_partial_script_writes:
                 self._has_partial_script_writes = True
-                options = ShutdownOptions(save=False, is_forced=True, skips_waiting=True)
-                self.machine.parts[Shutdown].begin(options)
+                options = ShutdownOptions(
+                    save=False, is_forced=True, skips_waiting_for_replicas=True
+                )
+                self.machine.parts[Shutdown].start_offset(options)
 
     @cached_property
     def _commands_requiring_restart(self) -> list[Command]:
-        commands = all_commands(self.machine.gate)
-        return [each for each in commands if not _is_undone_by_clearing(each)]
+        commands = all_commands_and_subcommands(self.machine.gate)
+        return [each for each in commands if not _is_undone_by_reset(each)]
 
     @cached_property
     def _script_commands(self) -> list[Command]:
-        return [each for each in all_commands(self.machine.gate) if each.spec.group == "scripting"]
+        return [
+            each
+            for each in all_commands_and_subcommands(self.machine.gate)
+            if each.spec.group == "scripting"
+        ]
 
-    def clear(self) -> bool:
+    def reset_to_initial_state(self) -> bool:
         """Remove all clients and data, and return whether the initial state was restored.
 
         This is ten times faster than a restart, and is sufficient after most tests.
         """
         machine = self.machine
-        self.stops_scripts = False
+        self.should_stop_slow_scripts = False
         if (
             self._has_partial_script_writes
-            or machine.clock.ahead_ms
-            or any(map(_GET_CALL_COUNT, self._commands_requiring_restart))
+            or machine.clock.advanced_by_ms
+            or any(map(_CALL_COUNT_GETTER, self._commands_requiring_restart))
         ):
             return False
-        self.set_down(False)
+        self.set_refusing_clients(False)
         self.script.clear()
         self.plane.on_connection = None
         for connection in list(self.plane.connections.values()):
             _shut_down_socket(connection.socket)
-            self.plane.close(connection)
+            self.plane.close_connection(connection)
         update_clock(machine.clock)
-        has_scripts = any(map(_GET_CALL_COUNT, self._script_commands))
-        session = machine.connect("reset:0", "reset:0")
+        has_scripts = any(map(_CALL_COUNT_GETTER, self._script_commands))
+        session = machine.connect_client("reset:0", "reset:0")
         try:
             # These commands can fail because of a password or `rename-command`.
             return all(
-                (machine.receive(session, b"%b\r\n" % request) or b"-")[:1] in b"+:"
+                (machine.process_input(session, b"%b\r\n" % request) or b"-")[:1] in b"+:"
                 for request in (_SCRIPT_RESET_COMMANDS if has_scripts else ()) + _RESET_COMMANDS
             )
         finally:
-            machine.disconnect(session)
-            machine.gate.commands[b"CONFIG"].subcommands[b"RESETSTAT"].statistics.reset()
+            machine.disconnect_client(session)
+            machine.gate.commands_by_original_name[b"CONFIG"].subcommands[
+                b"RESETSTAT"
+            ].statistics.reset()
 
     def save_for_shutdown(self) -> None:
         """Save the data as SHUTDOWN NOW does, or raise LocalServerError if that fails."""
@@ -303,12 +323,14 @@ class EmbeddableServer(Server):
                 raise LocalServerError("the data was not saved, because a script was still running")
             return
         try:
-            self.machine.parts[Shutdown].begin(ShutdownOptions(skips_waiting=True))
+            self.machine.parts[Shutdown].start_offset(
+                ShutdownOptions(skips_waiting_for_replicas=True)
+            )
         except CommandError:
             raise LocalServerError(f"the data was not saved; see {self.config.logfile}") from None
 
     async def _watch_signals(self) -> None:
-        if self._own_process:
+        if self._has_own_process:
             await super()._watch_signals()
         else:
             await trio.sleep_forever()
@@ -336,14 +358,14 @@ class EmbeddableServer(Server):
         for listener in self._bus_listeners:
             listener.close()
         self.tls.close()
-        self._training_thread.close(wait=False)
+        self._compression_training_thread.close(wait=False)
         self.plane.close_all()
         self.persistence.close(flushes=False)
-        self.release_files()
+        self.release_nodes_conf_lock()
 
-    def release_files(self) -> None:
+    def release_nodes_conf_lock(self) -> None:
         """Release the lock on nodes.conf, which would otherwise be held until the process exits."""
         if self.bus is not None:
             self.bus._nodes_file.close()
-        if self._reporter is not None:
-            self._reporter.close()
+        if self._event_reporter is not None:
+            self._event_reporter.close()

@@ -53,18 +53,18 @@ class ReservedPort:
                 f"{_MAX_PORT}"
             )
         self.port = port
-        self._stack = contextlib.ExitStack()
+        self._exit_stack = contextlib.ExitStack()
         _RESERVED_PORTS.add(self)
         try:
             for number in (port, port + BUS_PORT_OFFSET) if has_bus else (port,):
-                self._hold(number)
+                self._reserve_number(number)
         except BaseException:
             self.release()
             raise
 
-    def _hold(self, number: int) -> None:
+    def _reserve_number(self, number: int) -> None:
         try:
-            self._stack.enter_context(reservations.reserved_port(HOST, number))
+            self._exit_stack.enter_context(reservations.reserved_port(HOST, number))
         except BlockingIOError:
             text = f"port {number} is in use by another local cluster"
             raise PortInUseError(self.port, text) from None
@@ -75,7 +75,7 @@ class ReservedPort:
             raise LocalServerError(f"cannot use port {number}: {reason}") from None
 
     def release(self) -> None:
-        self._stack.close()
+        self._exit_stack.close()
 
 
 def _release_inherited_reservations() -> None:
@@ -103,10 +103,10 @@ class ReservedClusterPorts:
     def __init__(
         self, count: int, first_port: int | None, *, relayed: bool, direct_clients: bool = False
     ) -> None:
-        self._stack = contextlib.ExitStack()
-        self._relayed = relayed
-        self._direct_clients = direct_clients
-        self.nodes: list[Ports] = []
+        self._exit_stack = contextlib.ExitStack()
+        self._uses_relay = relayed
+        self._clients_bypass_relay = direct_clients
+        self.node_ports: list[Ports] = []
         try:
             for index in range(count):
                 self.add(None if first_port is None else first_port + index)
@@ -117,19 +117,19 @@ class ReservedClusterPorts:
     def add(self, wanted: int | None = None) -> Ports:
         """Reserve ports for another node."""
         announced = self._reserve(wanted)
-        port = self._reserve() if self._relayed else announced
-        client_port = announced if self._direct_clients else port
+        port = self._reserve() if self._uses_relay else announced
+        client_port = announced if self._clients_bypass_relay else port
         ports = Ports(client_port, port + BUS_PORT_OFFSET, announced, announced + BUS_PORT_OFFSET)
-        self.nodes.append(ports)
+        self.node_ports.append(ports)
         return ports
 
     def _reserve(self, requested_port: int | None = None) -> int:
         reserved = reserve_port() if requested_port is None else ReservedPort(requested_port)
-        self._stack.callback(reserved.release)
+        self._exit_stack.callback(reserved.release)
         return reserved.port
 
     def close(self) -> None:
-        self._stack.close()
+        self._exit_stack.close()
 
 
 def listen(port: int) -> socket.socket:

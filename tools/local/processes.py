@@ -32,15 +32,15 @@ class NodeProcess:
         plan = launch.plan
         self._port = plan.ports.port
         self._pipes: tuple[IO[bytes], IO[bytes]] | None = None
-        self._unconfirmed_count = 0
+        self._unconfirmed_fault_count = 0
         self._is_paused = False
         plan.directory.mkdir(parents=True, exist_ok=True)
         with (plan.directory / LOG_FILE).open("ab") as log:
-            if plan.command is None:
+            if plan.server_command is None:
                 self.process = self._start_node(log, keeps_data=keeps_data)
             else:
                 self.process = children.start(
-                    _external_command(plan.command, launch),
+                    _external_command(plan.server_command, launch),
                     directory=plan.directory,
                     stdout=log,
                     stderr=log,
@@ -52,9 +52,9 @@ class NodeProcess:
                 "origin": origin,
                 "options": list(launch.options),
                 "seed": launch.seed,
-                "is_fresh": launch.is_fresh,
+                "is_fresh": launch.is_first_start,
                 "has_full_disk": launch.has_full_disk,
-                "reports": launch.reports,
+                "reports": launch.report_address,
             }
         )
 
@@ -74,7 +74,7 @@ class NodeProcess:
             os.close(stdout)
 
     @property
-    def is_external(self) -> bool:
+    def is_external_server(self) -> bool:
         return self._pipes is None
 
     @property
@@ -88,16 +88,16 @@ class NodeProcess:
                 self._pipes[0].write(json.dumps(message).encode() + b"\n")
                 self._pipes[0].flush()
 
-    def order(self, what: str, value: object) -> None:
+    def inject_fault(self, what: str, value: object) -> None:
         """Inject a fault, and wait until it is in effect. For a paused node, `resume` waits."""
         self._send([what, value])
-        self._unconfirmed_count += 1
+        self._unconfirmed_fault_count += 1
         self._wait_for_confirmations()
 
     def _wait_for_confirmations(self) -> None:
-        while self._unconfirmed_count and self._pipes is not None and not self._is_paused:
+        while self._unconfirmed_fault_count and self._pipes is not None and not self._is_paused:
             self._pipes[1].readline()
-            self._unconfirmed_count -= 1
+            self._unconfirmed_fault_count -= 1
 
     def pause(self) -> None:
         if not self._is_paused and self.is_alive:
@@ -112,7 +112,7 @@ class NodeProcess:
 
     def request_shutdown(self) -> None:
         """Begin a graceful shutdown."""
-        self._unconfirmed_count = 0
+        self._unconfirmed_fault_count = 0
         self.resume()
         if self.is_alive and not children.stop(self.process.pid):
             self._send_shutdown()
@@ -149,7 +149,7 @@ def _external_command(command: Sequence[str], launch: LaunchSpec) -> list[str]:
     args = [*command, *(part for name, value in known for part in (f"--{name}", value))]
     if launch.has_full_disk:
         _require_file_size_limits()
-        return children.with_limited_writes(args)
+        return children.command_with_blocked_writes(args)
     return args
 
 
@@ -164,7 +164,7 @@ def _is_redis_or_valkey_directive(name: str) -> bool:
 
 
 def _require_file_size_limits() -> None:
-    if not children.CAN_LIMIT_WRITES:
+    if not children.CAN_BLOCK_FILE_WRITES:
         raise NotSupportedError(
             "simulating a full disk for an external server requires Linux: use a Clustrio node"
         )
@@ -177,7 +177,7 @@ class ProcessEngine:
         self._lock = threading.Lock()
         self._nodes: dict[int, NodeProcess] = {}
         self._pids: dict[int, int] = {}
-        self._origin = os.getcwd()
+        self._original_cwd = os.getcwd()
         self._keeps_data = keeps_data
 
     def start(self, launches: Sequence[LaunchSpec]) -> None:
@@ -187,7 +187,7 @@ class ProcessEngine:
             self.kill(index)
             with self._lock:
                 try:
-                    node = NodeProcess(launch, self._origin, keeps_data=self._keeps_data)
+                    node = NodeProcess(launch, self._original_cwd, keeps_data=self._keeps_data)
                 except OSError as failure:
                     raise NodeStartError(f"cannot start node {index + 1}: {failure}") from None
                 self._nodes[index], self._pids[index] = node, node.process.pid
@@ -228,24 +228,24 @@ class ProcessEngine:
         """Set the node's file size limit if possible, or else make its own writes fail."""
         with self._lock:
             node = self._node(index)
-            if not (node.is_external or children.CAN_LIMIT_WRITES):
-                node.order("disk", is_full)
+            if not (node.is_external_server or children.CAN_BLOCK_FILE_WRITES):
+                node.inject_fault("disk", is_full)
             elif node.is_alive:
                 _require_file_size_limits()
-                children.limit_writes(node.process.pid, is_limited=is_full)
+                children.set_file_writes_blocked(node.process.pid, is_limited=is_full)
 
-    def script(self, index: int, rule: ScriptedReply | None) -> None:
+    def set_scripted_reply(self, index: int, rule: ScriptedReply | None) -> None:
         """Add or clear scripted replies. External servers don't support this."""
         with self._lock:
             node = self._node(index)
-            if not node.is_external:
-                node.order("script", None if rule is None else asdict(rule))
+            if not node.is_external_server:
+                node.inject_fault("script", None if rule is None else asdict(rule))
             elif rule is not None:
                 raise NotSupportedError("only Clustrio nodes support scripted replies")
 
-    def discard_script(self, index: int, rule: ScriptedReply) -> None:
+    def discard_scripted_reply(self, index: int, rule: ScriptedReply) -> None:
         with self._lock:
-            self._node(index).order("discard", asdict(rule))
+            self._node(index).inject_fault("discard", asdict(rule))
 
     def close(self) -> None:
         """Stop all nodes."""
@@ -258,4 +258,4 @@ class ProcessEngine:
                     node.request_shutdown()
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     for node in nodes:
-                        node.process.wait(children.SAVE_TIMEOUT_S)
+                        node.process.wait(children.ORPHAN_SAVE_TIMEOUT_S)

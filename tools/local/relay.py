@@ -10,7 +10,7 @@
   first packet on a bus link contains the sender's ID, and a replica announces its port before it
   requests a sync. All other connections are treated as clients.
 * Because TCP retransmits lost packets, packet loss is simulated as a retransmission delay.
-* The relay runs in its own thread. Other threads submit calls via `Relay.run`.
+* The relay runs in its own thread. Other threads submit calls via `Relay.update_link_faults`.
 """
 
 import contextlib
@@ -27,7 +27,7 @@ from typing import Final, TypeVar
 import trio
 from attrs import Factory, define, frozen
 
-from ...gossip.signing import MAGIC, NONCE_BYTES, PROOF_BYTES
+from ...gossip.signing import INITIAL_PROOF_BYTES, MAGIC, NONCE_BYTES
 from ...node.platforms.clocks import monotonic
 from .background_gc import collecting_in_background
 from .errors import LocalServerError
@@ -35,21 +35,21 @@ from .ports import listen
 from .shape import HOST, NodePlan
 
 #: The endpoint index that represents clients, as opposed to a node.
-CLIENTS_INDEX: Final = -1
+CLIENTS_ENDPOINT_INDEX: Final = -1
 #: The minimum delay before TCP retransmits.
 RETRANSMISSION_MS: Final = 200.0
 _CHUNK_BYTES: Final = 64 * 1024
 #: The position of the sender's ID in a bus packet.
 _SENDER_ID_SLICE: Final = slice(40, 80)
 #: With `cluster-secret`, the first packet follows a greeting, a proof and the length of a record.
-_SIGNED_PACKET_OFFSET: Final = len(MAGIC) + NONCE_BYTES + PROOF_BYTES + 4
+_SIGNED_PACKET_OFFSET: Final = len(MAGIC) + NONCE_BYTES + INITIAL_PROOF_BYTES + 4
 #: The sender of a signed bus link during its handshake. No fault applies to it.
 _UNKNOWN_SENDER: Final = -2
-_LISTENING_PORT: Final = re.compile(rb"listening-port\r\n\$\d+\r\n(\d+)\r\n", re.IGNORECASE)
+_LISTENING_PORT_PATTERN: Final = re.compile(rb"listening-port\r\n\$\d+\r\n(\d+)\r\n", re.IGNORECASE)
 _CALL_TIMEOUT_S: Final = 10.0
 _RECENT_PACKET_COUNT: Final = 32
 #: A replica announces its port within this many bytes of connecting.
-_MAX_GREETING_BYTES: Final = 4096
+_REPLICA_HANDSHAKE_BYTES_MAX: Final = 4096
 
 T = TypeVar("T")
 EndpointPair = tuple[int, int]
@@ -62,11 +62,14 @@ class LinkDelay:
     latency_ms: float = 0.0
     jitter_ms: float = 0.0
     #: The fraction of chunks that are delayed by a retransmission.
-    loss: float = 0.0
+    loss_fraction: float = 0.0
 
     def __attrs_post_init__(self) -> None:
-        values = (self.latency_ms, self.jitter_ms, self.loss)
-        if not all(isinstance(each, int | float) and each >= 0 for each in values) or self.loss > 1:
+        values = (self.latency_ms, self.jitter_ms, self.loss_fraction)
+        if (
+            not all(isinstance(each, int | float) and each >= 0 for each in values)
+            or self.loss_fraction > 1
+        ):
             raise LocalServerError(
                 "latency_ms and jitter_ms must be numbers that are not negative, and loss must be "
                 f"between 0 and 1; got {', '.join(map(repr, values))}"
@@ -92,18 +95,18 @@ class _LinkFault:
 
     pairs: set[EndpointPair]
     #: None for a partition.
-    slowness: LinkDelay | None
+    delay: LinkDelay | None
 
 
 class LinkFaults:
     """The current faults of all links."""
 
     def __init__(self, seed: int) -> None:
-        self.cuts: set[EndpointPair] = set()
-        self.slow: dict[EndpointPair, LinkDelay] = {}
+        self.cut_links: set[EndpointPair] = set()
+        self.delay_by_link: dict[EndpointPair, LinkDelay] = {}
         self._faults: list[_LinkFault] = []
         self._rng = random.Random(f"links {seed}")
-        self._changed = trio.Event()
+        self._change_event = trio.Event()
 
     def add(self, pairs: Iterable[EndpointPair], slowness: LinkDelay | None) -> Callable[[], None]:
         """Delay links, or cut them if `slowness` is None. Return a function that undoes this.
@@ -123,45 +126,45 @@ class LinkFaults:
         return undo
 
     def _apply(self, fault: _LinkFault) -> None:
-        if fault.slowness is None:
-            self.cuts |= fault.pairs
+        if fault.delay is None:
+            self.cut_links |= fault.pairs
         else:
-            self.slow.update(dict.fromkeys(fault.pairs, fault.slowness))
+            self.delay_by_link.update(dict.fromkeys(fault.pairs, fault.delay))
 
     def _clear(self, cuts: Iterable[EndpointPair], slow: Iterable[EndpointPair]) -> None:
-        self.cuts.difference_update(cuts)
+        self.cut_links.difference_update(cuts)
         for pair in slow:
-            self.slow.pop(pair, None)
+            self.delay_by_link.pop(pair, None)
         self._faults = [fault for fault in self._faults if fault.pairs]
 
     def heal(self, *, cuts: Iterable[EndpointPair] = (), slow: Iterable[EndpointPair] = ()) -> None:
         """Remove partitions from the links in `cuts`, and delays from the links in `slow`."""
         cuts, slow = set(cuts), set(slow)
         for fault in self._faults:
-            fault.pairs -= cuts if fault.slowness is None else slow
+            fault.pairs -= cuts if fault.delay is None else slow
         self._clear(cuts, slow)
 
     def heal_all(self) -> None:
         """Remove all faults."""
-        self.heal(cuts=self.cuts, slow=self.slow)
+        self.heal(cuts=self.cut_links, slow=self.delay_by_link)
 
-    def change(self) -> None:
+    def notify_waiters(self) -> None:
         """Wake tasks that wait for a link."""
-        self._changed.set()
-        self._changed = trio.Event()
+        self._change_event.set()
+        self._change_event = trio.Event()
 
     async def wait_until_open(self, link: "_Link", *, forward: bool) -> None:
         """Wait until data can pass in this direction."""
-        while link.pair(forward=forward) in self.cuts:
-            await self._changed.wait()
+        while link.endpoint_pair(forward=forward) in self.cut_links:
+            await self._change_event.wait()
 
     def delay_s(self, pair: EndpointPair) -> float:
         """Return the delay for the next chunk of data on a link."""
-        slow = self.slow.get(pair)
+        slow = self.delay_by_link.get(pair)
         if slow is None:
             return 0.0
         delay_ms = slow.latency_ms + slow.jitter_ms * self._rng.random()
-        if slow.loss and self._rng.random() < slow.loss:
+        if slow.loss_fraction and self._rng.random() < slow.loss_fraction:
             delay_ms += RETRANSMISSION_MS
         return delay_ms / 1000
 
@@ -170,29 +173,35 @@ class LinkFaults:
 class _Link:
     """A forwarded connection."""
 
-    server: int
+    server_index: int
     is_bus: bool
-    client: int = CLIENTS_INDEX
+    client_index: int = CLIENTS_ENDPOINT_INDEX
     is_sender_identified: bool = False
-    greeting: bytes = b""
-    scope: trio.CancelScope = Factory(trio.CancelScope)
+    initial_bytes: bytes = b""
+    cancel_scope: trio.CancelScope = Factory(trio.CancelScope)
     #: The relay's client-side and server-side sockets, once they are connected.
     client_stream: trio.SocketStream | None = None
-    back: trio.SocketStream | None = None
+    server_stream: trio.SocketStream | None = None
 
-    def pair(self, *, forward: bool) -> EndpointPair:
-        return (self.client, self.server) if forward else (self.server, self.client)
+    def endpoint_pair(self, *, forward: bool) -> EndpointPair:
+        return (
+            (self.client_index, self.server_index)
+            if forward
+            else (self.server_index, self.client_index)
+        )
 
 
 class Relay:
-    """A proxy in front of all nodes of a cluster, or for the connections passed to `adopt`."""
+    """A proxy in front of all nodes of a cluster, or for the connections passed to
+    `relay_connected_sockets`.
+    """
 
     def __init__(self, plans: Sequence[NodePlan], seed: int) -> None:
-        self._plans: dict[int, NodePlan] = {}
+        self._node_plans: dict[int, NodePlan] = {}
         self._index_of_id: dict[bytes, int] = {}
         self._index_of_port: dict[int, int] = {}
         for plan in plans:
-            self.add(plan)
+            self.add_node(plan)
         self._seed = seed
         #: The (sender, receiver) pairs of recent bus packets, oldest first.
         self.recent_packets: deque[EndpointPair] = deque(maxlen=_RECENT_PACKET_COUNT)
@@ -201,9 +210,9 @@ class Relay:
         self._listeners: dict[int, list[trio.socket.SocketType]] = {}
         self._links: set[_Link] = set()
         #: The nodes behind a rejecting firewall.
-        self._rejecting: set[int] = set()
+        self._firewalled_nodes: set[int] = set()
         #: The nodes whose connections are all refused, including those of clients.
-        self._down: set[int] = set()
+        self._unreachable_nodes: set[int] = set()
         #: For each node behind a one-way firewall, the sockets that keep its dead connections open.
         self._half_open_sockets: dict[int, list[socket.socket]] = {}
         self._started = threading.Event()
@@ -214,26 +223,26 @@ class Relay:
         if self._failure is not None:
             raise LocalServerError(f"the relay did not start: {self._failure}")
 
-    def add(self, plan: NodePlan) -> None:
+    def add_node(self, plan: NodePlan) -> None:
         """Add a node, replacing any with the same index. `open_listeners` opens its ports."""
         self._index_of_id[plan.node_id.encode()] = plan.index
         for port in (plan.ports.port, plan.ports.announced_port):
             self._index_of_port[port] = plan.index
-        self._plans[plan.index] = plan
+        self._node_plans[plan.index] = plan
 
     # --- called from other threads ----------------------------------------------------------------
 
-    def run(self, call: Callable[[LinkFaults], T]) -> T:
+    def update_link_faults(self, call: Callable[[LinkFaults], T]) -> T:
         """Run a function in the relay thread, then wake the tasks that are waiting for a link."""
 
         def run_and_wake() -> T:
             answer = call(self.rules)
-            self.rules.change()
+            self.rules.notify_waiters()
             return answer
 
-        return self._call(run_and_wake)
+        return self._call_in_relay_thread(run_and_wake)
 
-    def _call(self, call: Callable[[], T]) -> T:
+    def _call_in_relay_thread(self, call: Callable[[], T]) -> T:
         """Run a function in the relay thread and wait for it. Also works from a trio task."""
         answer: Future[T] = Future()
 
@@ -251,25 +260,27 @@ class Relay:
 
     def open_listeners(self, index: int) -> None:
         """Accept connections for a running node."""
-        self._call(partial(self._open_listeners, index))
+        self._call_in_relay_thread(partial(self._open_listeners, index))
 
     def close_listeners(self, index: int) -> None:
         """Refuse connections for a stopped node."""
-        self._call(partial(self._close_listeners, index))
+        self._call_in_relay_thread(partial(self._close_listeners, index))
 
-    def adopt(self, front: socket.socket, back: socket.socket) -> None:
+    def relay_connected_sockets(self, front: socket.socket, back: socket.socket) -> None:
         """Forward data between a client and node 0, which are already connected. Doesn't block."""
         self._token.run_sync_soon(self._nursery.start_soon, self._relay_adopted, front, back)
 
-    def set_adopted_delay(self, delay: LinkDelay | None) -> None:
+    def set_adopted_link_delay(self, delay: LinkDelay | None) -> None:
         """Set the delay of the adopted connections, or remove it with None."""
-        pairs = [(CLIENTS_INDEX, 0), (0, CLIENTS_INDEX)]
+        pairs = [(CLIENTS_ENDPOINT_INDEX, 0), (0, CLIENTS_ENDPOINT_INDEX)]
         if delay is None:
-            self.run(lambda rules: rules.heal(slow=pairs))
+            self.update_link_faults(lambda rules: rules.heal(slow=pairs))
         else:
-            self.run(lambda rules: rules.slow.update(dict.fromkeys(pairs, delay)))
+            self.update_link_faults(
+                lambda rules: rules.delay_by_link.update(dict.fromkeys(pairs, delay))
+            )
 
-    def set_rejecting(self, index: int, *, is_on: bool, one_way: bool = False) -> bool:
+    def set_rejecting_firewall(self, index: int, *, is_on: bool, one_way: bool = False) -> bool:
         """Add or remove a rejecting firewall between a node and all other nodes.
 
         With `one_way`, only the other nodes get connection errors. The node itself just stops
@@ -281,13 +292,15 @@ class Relay:
                 self._half_open_sockets.setdefault(index, [])
             else:
                 self._close_half_open_sockets(index)
-            return self._set_refusing(self._rejecting, index, is_on=is_on)
+            return self._set_refusing(self._firewalled_nodes, index, is_on=is_on)
 
-        return self._call(change)
+        return self._call_in_relay_thread(change)
 
     def set_down(self, index: int, *, is_on: bool) -> bool:
         """Start or stop refusing all connections of a node. Return whether it was down before."""
-        return self._call(partial(self._set_refusing, self._down, index, is_on=is_on))
+        return self._call_in_relay_thread(
+            partial(self._set_refusing, self._unreachable_nodes, index, is_on=is_on)
+        )
 
     def close(self) -> None:
         """Close all connections and stop the thread."""
@@ -337,7 +350,7 @@ class Relay:
     def _open_listeners(self, index: int) -> None:
         if index in self._listeners:
             return
-        ports = self._plans[index].ports
+        ports = self._node_plans[index].ports
         fronts = self._listeners[index] = []
         for announced, target in (
             (ports.announced_port, ports.port),
@@ -346,7 +359,9 @@ class Relay:
             if announced == target:
                 # Clients connect to this node directly.
                 continue
-            if index in self._down or (target == ports.bus_port and index in self._rejecting):
+            if index in self._unreachable_nodes or (
+                target == ports.bus_port and index in self._firewalled_nodes
+            ):
                 continue
             listener = listen(announced)
             listener.setblocking(False)
@@ -369,15 +384,19 @@ class Relay:
                     # The client disconnected, or file descriptors ran out. Keep accepting.
                     await trio.sleep(0.01)
                     continue
-                self._nursery.start_soon(self._relay, trio.SocketStream(peer), target, index)
+                self._nursery.start_soon(
+                    self._relay_connection, trio.SocketStream(peer), target, index
+                )
 
-    async def _relay(self, front: trio.SocketStream, target: int, index: int) -> None:
-        link = _Link(index, is_bus=target == self._plans[index].ports.bus_port, client_stream=front)
+    async def _relay_connection(self, front: trio.SocketStream, target: int, index: int) -> None:
+        link = _Link(
+            index, is_bus=target == self._node_plans[index].ports.bus_port, client_stream=front
+        )
         self._links.add(link)
         self.connection_count += not link.is_bus
         self._close_if_rejected(link)
-        with link.scope:
-            await self._forward(front, target, link)
+        with link.cancel_scope:
+            await self._connect_and_forward(front, target, link)
         self._links.remove(link)
 
     async def _relay_adopted(self, to_client: socket.socket, to_node: socket.socket) -> None:
@@ -386,18 +405,24 @@ class Relay:
         back = trio.SocketStream(trio.socket.from_stdlib_socket(to_node))
         async with front, back:
             try:
-                await self._exchange(link, front, back)
+                await self._forward_both_directions(link, front, back)
             finally:
                 # Closing the socket isn't enough if a forked child holds a copy.
                 with contextlib.suppress(OSError):
                     front.socket.shutdown(socket.SHUT_RDWR)
 
     def _close_if_rejected(self, link: _Link) -> None:
-        if self._down & {link.client, link.server}:
-            link.scope.cancel()
-        if link.client == CLIENTS_INDEX or not self._rejecting & {link.client, link.server}:
+        if self._unreachable_nodes & {link.client_index, link.server_index}:
+            link.cancel_scope.cancel()
+        if link.client_index == CLIENTS_ENDPOINT_INDEX or not self._firewalled_nodes & {
+            link.client_index,
+            link.server_index,
+        }:
             return
-        for index, stream in ((link.client, link.client_stream), (link.server, link.back)):
+        for index, stream in (
+            (link.client_index, link.client_stream),
+            (link.server_index, link.server_stream),
+        ):
             if (
                 index in self._half_open_sockets
                 and stream is not None
@@ -407,9 +432,11 @@ class Relay:
                 self._half_open_sockets[index].append(
                     socket.socket(fileno=socket.dup(stream.socket.fileno()))
                 )
-        link.scope.cancel()
+        link.cancel_scope.cancel()
 
-    async def _forward(self, front: trio.SocketStream, target: int, link: _Link) -> None:
+    async def _connect_and_forward(
+        self, front: trio.SocketStream, target: int, link: _Link
+    ) -> None:
         async with front:
             try:
                 data = await self._read_bus_sender(front, link) if link.is_bus else b""
@@ -417,7 +444,7 @@ class Relay:
                 if held is None:
                     return
                 data += held
-                back = link.back = await trio.open_tcp_stream(HOST, target)
+                back = link.server_stream = await trio.open_tcp_stream(HOST, target)
             except OSError:
                 # The node has stopped, so close the client's connection too.
                 return
@@ -427,9 +454,9 @@ class Relay:
                 if data:
                     with contextlib.suppress(trio.BrokenResourceError):
                         await back.send_all(data)
-                await self._exchange(link, front, back)
+                await self._forward_both_directions(link, front, back)
 
-    async def _exchange(
+    async def _forward_both_directions(
         self, link: _Link, front: trio.SocketStream, back: trio.SocketStream
     ) -> None:
         """Forward data in both directions until the link is closed."""
@@ -447,11 +474,11 @@ class Relay:
             data += chunk
             if data.startswith(MAGIC):
                 # The sender waits for a reply before it sends a packet; see `identify_sender`.
-                link.client, link.greeting = _UNKNOWN_SENDER, data
+                link.client_index, link.initial_bytes = _UNKNOWN_SENDER, data
                 return data
             if not chunk:
                 break
-        link.client = self._index_of_id.get(data[_SENDER_ID_SLICE], CLIENTS_INDEX)
+        link.client_index = self._index_of_id.get(data[_SENDER_ID_SLICE], CLIENTS_ENDPOINT_INDEX)
         link.is_sender_identified = True
         self._close_if_rejected(link)
         return data
@@ -469,7 +496,7 @@ class Relay:
                 await self.rules.wait_until_open(link, forward=True)
                 nursery.cancel_scope.cancel()
 
-            if link.pair(forward=True) in self.rules.cuts:
+            if link.endpoint_pair(forward=True) in self.rules.cut_links:
                 nursery.start_soon(wait)
                 while len(held) < _CHUNK_BYTES and not has_disconnected:
                     chunk = b""
@@ -483,21 +510,25 @@ class Relay:
 
     def identify_sender(self, link: _Link, data: bytes) -> None:
         """Detect whether a client is a replica, or which node has opened a signed bus link."""
-        link.greeting += data[:_MAX_GREETING_BYTES]
+        link.initial_bytes += data[:_REPLICA_HANDSHAKE_BYTES_MAX]
         if link.is_bus:
-            packet = link.greeting[_SIGNED_PACKET_OFFSET:]
+            packet = link.initial_bytes[_SIGNED_PACKET_OFFSET:]
             if len(packet) >= _SENDER_ID_SLICE.stop:
-                link.client = self._index_of_id.get(packet[_SENDER_ID_SLICE], CLIENTS_INDEX)
-                link.is_sender_identified, link.greeting = True, b""
+                link.client_index = self._index_of_id.get(
+                    packet[_SENDER_ID_SLICE], CLIENTS_ENDPOINT_INDEX
+                )
+                link.is_sender_identified, link.initial_bytes = True, b""
                 self._close_if_rejected(link)
             return
-        found = _LISTENING_PORT.search(link.greeting)
+        found = _LISTENING_PORT_PATTERN.search(link.initial_bytes)
         if found is not None:
-            link.client = self._index_of_port.get(int(found[1]), CLIENTS_INDEX)
+            link.client_index = self._index_of_port.get(int(found[1]), CLIENTS_ENDPOINT_INDEX)
             self._close_if_rejected(link)
-        link.is_sender_identified = found is not None or len(link.greeting) >= _MAX_GREETING_BYTES
+        link.is_sender_identified = (
+            found is not None or len(link.initial_bytes) >= _REPLICA_HANDSHAKE_BYTES_MAX
+        )
         if link.is_sender_identified:
-            link.greeting = b""
+            link.initial_bytes = b""
 
 
 class _DirectionForwarder:
@@ -516,10 +547,10 @@ class _DirectionForwarder:
         self._link = link
         self._source = source
         self._target = target
-        self._forward = forward
+        self._is_client_to_server = forward
         #: Delayed data on a slow link, as (time of arrival, data), and its total size.
         self._delay_queue: trio.MemorySendChannel[tuple[float, bytes]] | None = None
-        self._delayed_count = 0
+        self._delayed_chunk_count = 0
 
     async def run(self, nursery: trio.Nursery) -> None:
         """Forward data until EOF, then forward the EOF. An error closes both directions."""
@@ -527,37 +558,39 @@ class _DirectionForwarder:
         try:
             while True:
                 data = await self._source.receive_some(_CHUNK_BYTES)
-                if self._forward and data and not link.is_sender_identified:
+                if self._is_client_to_server and data and not link.is_sender_identified:
                     self._relay.identify_sender(link, data)
-                pair = link.pair(forward=self._forward)
+                pair = link.endpoint_pair(forward=self._is_client_to_server)
                 if link.is_bus and link.is_sender_identified:
                     self._relay.recent_packets.append(pair)
                 delay_s = rules.delay_s(pair)
-                if delay_s or self._delayed_count:
-                    await self._delay(nursery, delay_s, data)
+                if delay_s or self._delayed_chunk_count:
+                    await self._queue_delayed_chunk(nursery, delay_s, data)
                 else:
                     await self._deliver(data)
                 if not data:
                     return
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            await rules.wait_until_open(link, forward=self._forward)
+            await rules.wait_until_open(link, forward=self._is_client_to_server)
             nursery.cancel_scope.cancel()
 
     async def _deliver(self, data: bytes) -> None:
-        await self._relay.rules.wait_until_open(self._link, forward=self._forward)
+        await self._relay.rules.wait_until_open(self._link, forward=self._is_client_to_server)
         if data:
             await self._target.send_all(data)
-        elif self._forward:
+        elif self._is_client_to_server:
             await self._target.send_eof()
         else:
             # A server that has closed its side has also stopped reading.
             raise trio.BrokenResourceError
 
-    async def _delay(self, nursery: trio.Nursery, delay_s: float, data: bytes) -> None:
+    async def _queue_delayed_chunk(
+        self, nursery: trio.Nursery, delay_s: float, data: bytes
+    ) -> None:
         if self._delay_queue is None:
             self._delay_queue, arrivals = trio.open_memory_channel[tuple[float, bytes]](1024)
             nursery.start_soon(self._deliver_delayed, nursery, arrivals)
-        self._delayed_count += 1
+        self._delayed_chunk_count += 1
         await self._delay_queue.send((trio.current_time() + delay_s, data))
 
     async def _deliver_delayed(
@@ -567,6 +600,6 @@ class _DirectionForwarder:
             async for moment, data in arrivals:
                 await trio.sleep_until(moment)
                 await self._deliver(data)
-                self._delayed_count -= 1
+                self._delayed_chunk_count -= 1
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             nursery.cancel_scope.cancel()

@@ -38,7 +38,7 @@ class RemoteCluster:
 
     def describe(self) -> Event:
         """Return a description of the cluster's nodes and slots."""
-        with self._open("GET", "/cluster", None, self._timeout_s) as response:
+        with self._send_http_request("GET", "/cluster", None, self._timeout_s) as response:
             event: Event = json.load(response)
         return event
 
@@ -104,7 +104,7 @@ class RemoteCluster:
 
     def send_action(self, path: str, **body: object) -> int:
         """Send an action to the control port, raising LocalServerError if it fails."""
-        with self._open("POST", path, body, self._timeout_s) as response:
+        with self._send_http_request("POST", path, body, self._timeout_s) as response:
             self._last_sequence_number = int(json.load(response)["seq"])
         return self._last_sequence_number
 
@@ -119,7 +119,7 @@ class RemoteCluster:
         requests that measure availability as clients experience it.
         """
         path = f"/events?after={after}&quiet={int(is_quiet)}"
-        with self._open("GET", path, None, timeout_s) as response:
+        with self._send_http_request("GET", path, None, timeout_s) as response:
             try:
                 for line in response:
                     yield json.loads(line)
@@ -140,7 +140,9 @@ class RemoteCluster:
         happened = "\n".join(seen) or "nothing"
         raise WaitTimeoutError(f"no {kind!r} event within {timeout_s} s; received:\n{happened}")
 
-    def _open(self, method: str, path: str, body: object, timeout_s: float | None) -> HTTPResponse:
+    def _send_http_request(
+        self, method: str, path: str, body: object, timeout_s: float | None
+    ) -> HTTPResponse:
         parts = urlsplit(self.address.url)
         connection = HTTPConnection(parts.hostname or "", parts.port, timeout=timeout_s)
         headers = {

@@ -51,7 +51,7 @@ def requested_shape(primaries: int | None, replicas: int | None) -> ClusterShape
     return shape
 
 
-def saved_shape(
+def load_saved_shape(
     directory: Path, primaries: int | None, replicas: int | None
 ) -> ClusterShape | None:
     """Return the shape of the cluster in a directory, or None if it contains no cluster.
@@ -62,7 +62,7 @@ def saved_shape(
     if not directories:
         return None
     count = sum((each / NODES_FILE).exists() for each in directories)
-    shape = _recorded_shape(directory)
+    shape = _read_shape_file(directory)
     if shape is None:
         if (
             primaries is None
@@ -94,7 +94,7 @@ def saved_shape(
     return shape
 
 
-def _recorded_shape(directory: Path) -> ClusterShape | None:
+def _read_shape_file(directory: Path) -> ClusterShape | None:
     path = directory / _SHAPE_FILE
     try:
         metadata = json.loads(path.read_text(encoding="utf-8"))
@@ -147,11 +147,11 @@ def check_not_running(directory: Path) -> None:
             os.close(descriptor)
 
 
-def resume_plans(plans: Sequence[NodePlan]) -> list[NodePlan]:
+def restore_node_plans(plans: Sequence[NodePlan]) -> list[NodePlan]:
     """Return the plans with the saved node IDs, and write the new ports to nodes.conf."""
     texts = [(plan.directory / NODES_FILE).read_bytes() for plan in plans]
     known = [
-        evolve(plan, node_id=_own_id(plan.directory / NODES_FILE, text))
+        evolve(plan, node_id=_node_id_from_nodes_conf(plan.directory / NODES_FILE, text))
         for plan, text in zip(plans, texts, strict=True)
     ]
     ports = {plan.node_id: plan.ports for plan in known}
@@ -165,7 +165,7 @@ def resume_plans(plans: Sequence[NodePlan]) -> list[NodePlan]:
     return known
 
 
-def _own_id(path: Path, text: bytes) -> str:
+def _node_id_from_nodes_conf(path: Path, text: bytes) -> str:
     try:
         return decode_nodes_conf(text).myself.node_id
     except NodesConfError as error:

@@ -54,12 +54,12 @@ def scripted_error_message(kind: str, slot: int | None, address: str) -> str:
 class ScriptedReply:
     """A rule for choosing a reply."""
 
-    text: str
+    error_text: str
     #: The command name in lowercase, or None to match any command.
     command: str | None
     #: The slot, or None to match any slot.
     slot: int | None
-    times: int
+    remaining_count: int
     #: The key, or None to match any key.
     key: bytes | None = None
     #: Identifies the rule, and its copy in the process of a node.
@@ -82,14 +82,14 @@ class ScriptedReplies:
 
     def __init__(self, machine: "Machine") -> None:
         self.rules: list[ScriptedReply] = []
-        self._gate = machine.gate
-        self._route, self._served = machine.gate.route, machine.gate.served
+        self._command_gate = machine.gate
+        self._route, self._served = machine.gate.route, machine.gate.served_slots
 
     def add(self, rule: ScriptedReply) -> None:
         """Add a rule. If several rules match a request, the oldest wins."""
         self.rules.append(rule)
-        self._gate.set_route(self._check, None)
-        self._gate.set_required("script", True)
+        self._command_gate.set_routing_check(self._intercept_command, None)
+        self._command_gate.set_required_for_all("script", True)
 
     def discard(self, rule: ScriptedReply) -> None:
         """Remove a rule, unless it has already been used up."""
@@ -100,10 +100,10 @@ class ScriptedReplies:
     def clear(self) -> None:
         """Remove all rules, which re-enables the core's fast path."""
         self.rules.clear()
-        self._gate.set_route(self._route, self._served)
-        self._gate.set_required("script", False)
+        self._command_gate.set_routing_check(self._route, self._served)
+        self._command_gate.set_required_for_all("script", False)
 
-    def _check(self, session: "Session", command: "Command", args: list[bytes]) -> None:
+    def _intercept_command(self, session: "Session", command: "Command", args: list[bytes]) -> None:
         if self.rules:
             self._raise_if_matched(command, args)
         if self._route is not None:
@@ -113,7 +113,7 @@ class ScriptedReplies:
         keys = command.key_finder(list(args)) if command.key_finder is not None else []
         for rule in self.rules:
             if rule.matches(command.full_name, keys):
-                rule.times -= 1
-                if rule.times <= 0:
+                rule.remaining_count -= 1
+                if rule.remaining_count <= 0:
                     self.rules.remove(rule)
-                raise CommandError(rule.text.encode())
+                raise CommandError(rule.error_text.encode())

@@ -22,7 +22,7 @@ from .views import wait_until
 if TYPE_CHECKING:
     import redis
 
-SENTINEL: Final = (sys.executable, "-m", "clustrio.tools", "sentinel")
+SENTINEL_COMMAND: Final = (sys.executable, "-m", "clustrio.tools", "sentinel")
 _LOG_TAIL_CHARS: Final = 2_000
 
 
@@ -71,10 +71,10 @@ class SentinelNode:
             self._process.wait()
             self.is_paused = False
 
-    def call(self, *words: Argument) -> Reply:
+    def call(self, *args: Argument) -> Reply:
         """Run a command. Raise CallError for an error reply, or OSError if there is no reply."""
         with contextlib.closing(LocalConnection(self.port, timeout_s=5.0)) as caller:
-            return caller.call(*words)
+            return caller.call(*args)
 
     def log(self) -> str:
         """Return the server's log output."""
@@ -109,7 +109,7 @@ class LocalSentinel:
         down_after_ms: int = 1_000,
         failover_timeout_ms: int = 20_000,
         server: Sequence[str] = CLUSTRIO,
-        sentinel: Sequence[str] | Sequence[Sequence[str]] = SENTINEL,
+        sentinel: Sequence[str] | Sequence[Sequence[str]] = SENTINEL_COMMAND,
         options: Mapping[str, str] | None = None,
         start_timeout_s: float = 60.0,
     ) -> None:
@@ -119,28 +119,28 @@ class LocalSentinel:
         #: The original primary, followed by its replicas.
         self.nodes: list[SentinelNode] = []
         self.sentinels: list[SentinelNode] = []
-        self._counts = replicas + 1, sentinels
+        self._node_and_sentinel_counts = replicas + 1, sentinels
         self._quorum = quorum or sentinels // 2 + 1
-        self._timeouts_ms = down_after_ms, failover_timeout_ms
-        self._server = tuple(server)
+        self._down_and_failover_timeouts_ms = down_after_ms, failover_timeout_ms
+        self._server_command = tuple(server)
         commands = [sentinel] if isinstance(sentinel[0], str) else sentinel
         self._sentinel_commands = [tuple(map(str, command)) for command in commands]
         self._options = dict(options or {})
         self._start_timeout_s = start_timeout_s
-        self._stack = contextlib.ExitStack()
+        self._exit_stack = contextlib.ExitStack()
 
     # --- starting and stopping --------------------------------------------------------------------
 
     def start(self) -> Self:
         """Start all servers, and wait until the sentinels have discovered them."""
-        count, sentinel_count = self._counts
+        count, sentinel_count = self._node_and_sentinel_counts
         try:
             files = ClusterDirectory(None, prefix="clustrio-sentinel-")
-            self._stack.callback(files.close)
+            self._exit_stack.callback(files.close)
             directory = files.path
             held = ReservedClusterPorts(count + sentinel_count, None, relayed=False)
-            self._stack.callback(held.close)
-            ports = [each.port for each in held.nodes]
+            self._exit_stack.callback(held.close)
+            ports = [each.port for each in held.node_ports]
             for index, port in enumerate(ports[:count]):
                 self._add_server(directory / f"node{index}", port, ports[0])
             for index, port in enumerate(ports[count:]):
@@ -166,12 +166,12 @@ class LocalSentinel:
             lines.append(f"replicaof {HOST} {primary_port}")
         # Use a configuration file, so that changes made by the sentinels survive a restart.
         (directory / "redis.conf").write_text("\n".join(lines) + "\n", "utf-8", newline="\n")
-        args = [*self._server, str(directory / "redis.conf")]
+        args = [*self._server_command, str(directory / "redis.conf")]
         self._launch(SentinelNode(f"node {len(self.nodes)}", port, directory, args), self.nodes)
 
     def _add_sentinel(self, directory: Path, port: int, primary_port: int) -> None:
         directory.mkdir()
-        down_after, failover_timeout = self._timeouts_ms
+        down_after, failover_timeout = self._down_and_failover_timeouts_ms
         (directory / "sentinel.conf").write_text(
             f"port {port}\nbind {HOST}\ndir {_quoted(directory)}\n"
             f"sentinel monitor {self.name} {HOST} {primary_port} {self._quorum}\n"
@@ -187,12 +187,12 @@ class LocalSentinel:
 
     def _launch(self, node: SentinelNode, group: list[SentinelNode]) -> None:
         node.start()
-        self._stack.callback(node.kill)
+        self._exit_stack.callback(node.kill)
         group.append(node)
 
     def close(self) -> None:
         """Stop all servers and remove their files."""
-        self._stack.close()
+        self._exit_stack.close()
 
     def __enter__(self) -> Self:
         return self.start()

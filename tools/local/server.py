@@ -96,14 +96,14 @@ class Server:
                 raise LocalServerError(f"{name!r} cannot be set in options: use {instead}")
         if self._options.get("cluster-enabled", "no").lower() != "no":
             raise LocalServerError("a Server is not a cluster: use clustrio.LocalCluster()")
-        self._stack = contextlib.ExitStack()
+        self._exit_stack = contextlib.ExitStack()
         self._clients: WeakSet[Redis] = WeakSet()
-        self._node: NodeThread | None = None
+        self._node_thread: NodeThread | None = None
         self._browser_url: str | None = None
-        self._pid = os.getpid()
+        self._creator_pid = os.getpid()
         # These outlast a restart, because they belong to the machine and its network.
         self._clock_offset_ms = 0
-        self._is_down = False
+        self._refuses_clients = False
         self._link_delay: LinkDelay | None = None
         self._relay: Relay | None = None
 
@@ -134,23 +134,23 @@ class Server:
         """Start the server, and wait until it has loaded its data and serves requests."""
         if self.is_running:
             raise LocalServerError("the server is already running")
-        if self._node is not None and self._pid == os.getpid():
+        if self._node_thread is not None and self._creator_pid == os.getpid():
             # The server was killed or shut down. Keep the port, which its clients still use.
             self.restart()
             return self
         self.close()
-        self._pid = os.getpid()
+        self._creator_pid = os.getpid()
         atexit.register(self.close)
         try:
             requested_port = self._requested_port
             reserved = (
                 ReservedPort(requested_port, has_bus=False) if requested_port else reserve_port()
             )
-            self._stack.callback(reserved.release)
+            self._exit_stack.callback(reserved.release)
             self._port = reserved.port
             self._data_directory = ClusterDirectory(self._directory)
-            self._stack.callback(self._data_directory.close)
-            self._stack.enter_context(_lock_directory(self._data_directory.path))
+            self._exit_stack.callback(self._data_directory.close)
+            self._exit_stack.enter_context(_lock_directory(self._data_directory.path))
             if not any(name.startswith("append") for name in self._options):
                 _use_snapshot_as_aof_base(
                     self._data_directory.path, self._options.get("dbfilename", "dump.rdb")
@@ -172,7 +172,7 @@ class Server:
                 list(with_absolute_extension_paths(self._options)),
                 keeps_data=self._directory is not None,
             )
-            self._node = node = NodeThread(
+            self._node_thread = node = NodeThread(
                 "the server", options, on_prepared=self._apply_clock_and_faults
             )
             node.wait_until_ready()
@@ -182,10 +182,10 @@ class Server:
 
     def _apply_clock_and_faults(self, server: "EmbeddableServer") -> None:
         """Apply the clock and the network faults to a node. This runs in the node's thread."""
-        server.machine.clock.ahead_ms = self._clock_offset_ms
-        server.set_down(self._is_down)
+        server.machine.clock.advanced_by_ms = self._clock_offset_ms
+        server.set_refusing_clients(self._refuses_clients)
         if self._relay is not None:
-            server.divert_clients(self._relay.adopt)
+            server.route_clients_via_relay(self._relay.relay_connected_sockets)
 
     def close(self) -> None:
         """Stop the server and close the clients created by `client()`.
@@ -194,15 +194,15 @@ class Server:
         script is interrupted after one second.
         """
         atexit.unregister(self.close)
-        node, self._node, self._browser_url = self._node, None, None
-        if node is not None and self._pid != os.getpid():
+        node, self._node_thread, self._browser_url = self._node_thread, None, None
+        if node is not None and self._creator_pid != os.getpid():
             # In a forked child, the server thread doesn't exist and the files belong to the parent.
-            self._stack.pop_all()
+            self._exit_stack.pop_all()
             self._relay = None
             self._discard_faults()
             return
-        with self._stack:
-            self._stack.callback(self._discard_faults)
+        with self._exit_stack:
+            self._exit_stack.callback(self._discard_faults)
             for client in list(self._clients):
                 client.close()
             if node is not None and node.thread.is_alive():
@@ -227,12 +227,12 @@ class Server:
 
         This is also true while the server is paused, and during `down()`.
         """
-        return self._node is not None and self._node.thread.is_alive()
+        return self._node_thread is not None and self._node_thread.thread.is_alive()
 
     def _require_started(self) -> "NodeThread":
-        if self._node is None:
+        if self._node_thread is None:
             raise NodeDownError("the server is not running: use `with`, or call start()")
-        return self._node
+        return self._node_thread
 
     def _require_responsive(self) -> "NodeThread":
         """Return the node, or raise NodeDownError if it can't run anything at the moment."""
@@ -302,8 +302,8 @@ class Server:
                 environment.pop(name, None)
             # Don't share our stderr, or a program that reads it from a pipe would also wait for
             # this child.
-            errors = self._stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
-            process = self._stack.enter_context(
+            errors = self._exit_stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+            process = self._exit_stack.enter_context(
                 subprocess.Popen(
                     [sys.executable, "-m", "clustrio.tools", "browse", "--attached"],
                     env=environment,
@@ -313,7 +313,7 @@ class Server:
                     encoding="utf-8",
                 )
             )
-            self._stack.callback(process.terminate)
+            self._exit_stack.callback(process.terminate)
             assert process.stdout is not None
             self._browser_url = process.stdout.readline().strip() or None
             if self._browser_url is None:
@@ -335,8 +335,8 @@ class Server:
         The outage lasts until the end of the `with` block, or until `heal()` is called.
         """
         self._require_started()
-        fault = Fault(self, partial(self._set_down, self._is_down))
-        self._set_down(True)
+        fault = Fault(self, partial(self._set_refusing_clients, self._refuses_clients))
+        self._set_refusing_clients(True)
         return fault
 
     def slow(
@@ -355,32 +355,32 @@ class Server:
         self._relay = self._relay or Relay((), seed=0)
         fault = Fault(self, partial(self._set_link_delay, self._link_delay))
         self._set_link_delay(delay)
-        self._update_node()
+        self._apply_network_faults()
         return fault
 
     def heal(self) -> None:
         """Remove the network faults: undo `down()` and `slow()`."""
         self._set_link_delay(None)
-        self._set_down(False)
+        self._set_refusing_clients(False)
 
-    def _set_down(self, is_down: bool) -> None:
-        self._is_down = is_down and self._node is not None
-        self._update_node()
+    def _set_refusing_clients(self, is_down: bool) -> None:
+        self._refuses_clients = is_down and self._node_thread is not None
+        self._apply_network_faults()
 
     def _set_link_delay(self, delay: "LinkDelay | None") -> None:
         if self._relay is not None:
             self._link_delay = delay
-            self._relay.set_adopted_delay(delay)
+            self._relay.set_adopted_link_delay(delay)
 
-    def _update_node(self) -> None:
+    def _apply_network_faults(self) -> None:
         """Apply the network faults, or leave that to `resume()` or `restart()`."""
         if self.is_running and not self._require_started().is_paused:
-            self._require_started().run(self._apply_clock_and_faults)
+            self._require_started().run_in_thread(self._apply_clock_and_faults)
 
     def _discard_faults(self) -> None:
         """Make the next node start without faults, and with the real time."""
         relay, self._relay, self._link_delay = self._relay, None, None
-        self._is_down, self._clock_offset_ms = False, 0
+        self._refuses_clients, self._clock_offset_ms = False, 0
         if relay is not None:
             relay.close()
 
@@ -397,9 +397,9 @@ class Server:
 
     def resume(self) -> None:
         """Resume the server after `pause()`."""
-        if self._node is not None and self._node.is_paused:
-            self._node.resume()
-            self._update_node()
+        if self._node_thread is not None and self._node_thread.is_paused:
+            self._node_thread.resume()
+            self._apply_network_faults()
 
     def kill(self) -> Fault[Self]:
         """Simulate a crash (SIGKILL). The server restarts at the end of the `with` block, if any.
@@ -413,7 +413,7 @@ class Server:
 
     def _restart_if_down(self) -> None:
         """Restart the server, unless it has been restarted or closed in the meantime."""
-        if self._node is not None and not self.is_running:
+        if self._node_thread is not None and not self.is_running:
             self.restart()
 
     def restart(self) -> None:
@@ -450,7 +450,7 @@ class Server:
         text = scripted_error_message(reply, key_slot(name or b""), f"{self.host}:{self.port}")
         if command is not None:
             command = command.lower().replace(" ", "|")
-            known = node.run(lambda server: server.command_names())
+            known = node.run_in_thread(lambda server: server.command_names())
             if command not in known:
                 from ..common.parsing import did_you_mean
 
@@ -458,7 +458,7 @@ class Server:
                     f"unknown command {command!r}.{did_you_mean(command, known)}"
                 )
         rule = ScriptedReply(text, command, None, times, name)
-        node.run(lambda server: server.script.add(rule))
+        node.run_in_thread(lambda server: server.script.add(rule))
         return Fault(
             self, partial(self._change_scripted_replies, lambda scripts: scripts.discard(rule))
         )
@@ -487,7 +487,7 @@ class Server:
             )
         # Add 1 ms, because a key still exists during the last millisecond of its TTL.
         milliseconds = round(seconds * 1000) + 1
-        self._require_responsive().run(lambda server: server.advance(milliseconds))
+        self._require_responsive().run_in_thread(lambda server: server.advance_clock(milliseconds))
         self._clock_offset_ms += milliseconds
         skip_time(seconds)
 
@@ -501,7 +501,7 @@ class Server:
         if self._directory is not None:
             raise LocalServerError(f"reset() would delete the data in {self.directory}")
         # A paused node is restarted, or it could execute waiting requests after being cleared.
-        is_cleared = node.thread.is_alive() and not node.is_paused and node.clear()
+        is_cleared = node.thread.is_alive() and not node.is_paused and node.reset_to_initial_state()
         if not is_cleared:
             self.kill()
         # Close the relay last, because the node hands new connections to it until now.

@@ -20,17 +20,17 @@ from .errors import LocalServerError
 from .ports import ReservedPort, reserve_port
 from .shape import HOST
 
-PING: Final = b"*1\r\n$4\r\nPING\r\n"
+PING_REQUEST: Final = b"*1\r\n$4\r\nPING\r\n"
 
 CLUSTRIO: Final = (sys.executable, "-m", "clustrio.node")
 REDIS: Final = ("redis-server",)
 
 RunningProcess = children.Process
 #: Starts a particular kind of server, given its arguments, working directory and log file.
-FastLauncher = Callable[[Sequence[str], Path, IO[bytes]], RunningProcess]
+FastServerLauncher = Callable[[Sequence[str], Path, IO[bytes]], RunningProcess]
 
 #: Faster launchers, keyed by command prefix. They aren't used when startup time is measured.
-fast_launchers: Final[dict[tuple[str, ...], FastLauncher]] = {}
+fast_launchers: Final[dict[tuple[str, ...], FastServerLauncher]] = {}
 
 
 class StartError(LocalServerError):
@@ -52,12 +52,12 @@ class ServerProcess:
         self.command = tuple(command)
         self.arguments = tuple(arguments)
         self.name = name or " ".join(Path(part).name for part in command)
-        self.deadline_s = deadline_s
+        self.start_timeout_s = deadline_s
         self.start_to_ping_s = 0.0
         self._uses_fast_launchers = uses_shortcuts
-        self._files = ClusterDirectory(None, prefix="clustrio-server-")
-        self._directory = self._files.path
-        self._reserved: ReservedPort | None = None
+        self._temporary_directory = ClusterDirectory(None, prefix="clustrio-server-")
+        self._directory = self._temporary_directory.path
+        self._reserved_port: ReservedPort | None = None
         self._process: RunningProcess | None = None
         _running_servers.add(self)
         try:
@@ -70,8 +70,8 @@ class ServerProcess:
 
     @property
     def port(self) -> int:
-        assert self._reserved is not None, "the server has stopped"
-        return self._reserved.port
+        assert self._reserved_port is not None, "the server has stopped"
+        return self._reserved_port.port
 
     @property
     def pid(self) -> int:
@@ -99,7 +99,7 @@ class ServerProcess:
         """Return the user and system CPU time of all the server's threads."""
         return children.cpu_seconds(self.pid)
 
-    def main_thread_seconds(self) -> float:
+    def main_thread_cpu_seconds(self) -> float:
         """Return the CPU time of the server's main thread."""
         return children.main_thread_cpu_seconds(self.pid)
 
@@ -115,19 +115,19 @@ class ServerProcess:
         process, self._process = self._process, None
         if process is not None:
             _terminate(process)
-        if self._reserved is not None:
-            self._reserved.release()
-            self._reserved = None
-        self._files.close()
+        if self._reserved_port is not None:
+            self._reserved_port.release()
+            self._reserved_port = None
+        self._temporary_directory.close()
 
     def restart(self) -> None:
         """Restart the server after a crash or a hang, possibly on a different port."""
         if self._process is not None:
             _terminate(self._process)
             self._process = None
-        if self._reserved is not None:
-            self._reserved.release()
-            self._reserved = None
+        if self._reserved_port is not None:
+            self._reserved_port.release()
+            self._reserved_port = None
         self._start_on_new_port()
 
     def __enter__(self) -> Self:
@@ -139,16 +139,16 @@ class ServerProcess:
     # --- starting -----------------------------------------------------------------------------
 
     def _start_on_new_port(self) -> None:
-        self._reserved = reserve_port()
+        self._reserved_port = reserve_port()
         self._start()
 
-    def _arguments(self) -> list[str]:
+    def _build_server_args(self) -> list[str]:
         arguments = ["--port", str(self.port), "--bind", HOST, "--dir", str(self._directory)]
         arguments += ["--save", "", "--appendonly", "no", "--enable-debug-command", "yes"]
         return arguments + list(self.arguments)
 
     def _launch(self, log: IO[bytes]) -> RunningProcess:
-        args = [*self.command, *self._arguments()]
+        args = [*self.command, *self._build_server_args()]
         for prefix, launcher in fast_launchers.items():
             if self._uses_fast_launchers and self.command[: len(prefix)] == prefix:
                 return launcher(args[len(prefix) :], self._directory, log)
@@ -162,14 +162,14 @@ class ServerProcess:
             if self._process.poll() is not None:
                 code = self._process.returncode
                 raise StartError(f"{self.name} exited with code {code}:\n{self.log()[-3000:]}")
-            if time.perf_counter() - started_s > self.deadline_s:
+            if time.perf_counter() - started_s > self.start_timeout_s:
                 raise StartError(f"{self.name} did not answer PING:\n{self.log()[-3000:]}")
             time.sleep(0.002)
         self.start_to_ping_s = time.perf_counter() - started_s
 
     def _responds_to_ping(self) -> bool:
         with contextlib.suppress(OSError), self.connect(timeout_s=1.0) as connection:
-            connection.sendall(PING)
+            connection.sendall(PING_REQUEST)
             return connection.recv(64).startswith((b"+PONG", b"-NOAUTH"))
         return False
 

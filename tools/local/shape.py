@@ -22,7 +22,7 @@ from .ports import Ports as Ports
 
 SLOT_COUNT: Final = 16_384
 NODES_FILE: Final = "nodes.conf"
-_SUSPECT_ON_REFUSAL: Final = "cluster-suspect-on-refusal"
+_SUSPECT_ON_REFUSAL_DIRECTIVE: Final = "cluster-suspect-on-refusal"
 _ZONES: Final = ("zone-a", "zone-b", "zone-c")
 
 
@@ -50,7 +50,7 @@ class NodePlan:
     slots: range
     config_epoch: int
     #: The command that starts it; None for Clustrio itself.
-    command: tuple[str, ...] | None
+    server_command: tuple[str, ...] | None
 
     @property
     def number(self) -> int:
@@ -104,7 +104,7 @@ def plan_nodes(
             primary_index=None if index < primaries else index % primaries,
             slots=ranges[index] if index < primaries else range(0),
             config_epoch=index % primaries + 1,
-            command=commands[index],
+            server_command=commands[index],
         )
         for index in range(count)
     ]
@@ -128,7 +128,7 @@ def plan_added_node(
         primary_index=None,
         slots=range(0),
         config_epoch=0,
-        command=command,
+        server_command=command,
     )
 
 
@@ -137,17 +137,17 @@ def write_nodes_conf(plans: Sequence[NodePlan], *, is_formed: bool) -> None:
     for plan in plans:
         plan.directory.mkdir(parents=True, exist_ok=True)
         known = plans if is_formed else [plan]
-        (plan.directory / NODES_FILE).write_bytes(nodes_conf(known, plan.index))
+        (plan.directory / NODES_FILE).write_bytes(initial_nodes_conf(known, plan.index))
 
 
-def nodes_conf(plans: Sequence[NodePlan], own_index: int) -> bytes:
+def initial_nodes_conf(plans: Sequence[NodePlan], own_index: int) -> bytes:
     """Return the contents of a node's initial nodes.conf."""
-    stored = tuple(_stored_node(plan, plans, is_own=plan.index == own_index) for plan in plans)
+    stored = tuple(_nodes_conf_entry(plan, plans, is_own=plan.index == own_index) for plan in plans)
     epoch = max(plan.config_epoch for plan in plans)
     return encode_nodes_conf(StoredCluster(stored, current_epoch=epoch, last_vote_epoch=0))
 
 
-def _stored_node(plan: NodePlan, plans: Sequence[NodePlan], *, is_own: bool) -> StoredNode:
+def _nodes_conf_entry(plan: NodePlan, plans: Sequence[NodePlan], *, is_own: bool) -> StoredNode:
     flags = NodeFlag.REPLICA if plan.is_replica else NodeFlag.PRIMARY
     mask = ((1 << len(plan.slots)) - 1) << plan.slots.start
     primary = None if plan.primary_index is None else plans[plan.primary_index].node_id
@@ -165,7 +165,7 @@ def _stored_node(plan: NodePlan, plans: Sequence[NodePlan], *, is_own: bool) -> 
     )
 
 
-def join_options(
+def cluster_join_directives(
     plan: NodePlan, plans: Sequence[NodePlan], shards: int, replicas: int
 ) -> list[tuple[str, str]]:
     """Return the directives for a node of a self-managed cluster."""
@@ -234,10 +234,12 @@ def node_options(
         ]
     if presets:
         # Behave like Redis Cluster, which always waits for the node timeout before failing over.
-        options.append((_SUSPECT_ON_REFUSAL, "no"))
+        options.append((_SUSPECT_ON_REFUSAL_DIRECTIVE, "no"))
     # External servers would refuse to start with this directive.
     options = [
-        each for each in (*options, *extra) if not plan.command or each[0] != _SUSPECT_ON_REFUSAL
+        each
+        for each in (*options, *extra)
+        if not plan.server_command or each[0] != _SUSPECT_ON_REFUSAL_DIRECTIVE
     ]
     return server_options(
         ports.port, plan.directory, options, keeps_data=keeps_data, presets=presets

@@ -23,7 +23,7 @@ from ...node.platforms import children, files, shell
 from .directories import MARKER_FILE, node_directories
 from .errors import LocalServerError
 
-DEFAULT_NAME: Final = "default"
+DEFAULT_CLUSTER_NAME: Final = "default"
 _NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 _STOP_TIMEOUT_S: Final = 15.0
 
@@ -62,16 +62,16 @@ def state_directory() -> Path:
         existing = next(each for each in (directory, *directory.parents) if each.exists())
         if os.access(existing, os.W_OK):
             return directory
-    directory = Path(tempfile.gettempdir()) / f"clustrio{files.user_suffix()}"
+    directory = Path(tempfile.gettempdir()) / f"clustrio{files.per_user_temp_suffix()}"
     # Create the directory now, so that nobody else can after the check.
     with contextlib.suppress(FileExistsError):
         directory.mkdir(mode=0o700)
     if directory.is_symlink() or not files.is_owned_by_current_user(directory):
-        raise _other_user_error(directory)
+        raise _foreign_owner_error(directory)
     return directory
 
 
-def _other_user_error(directory: Path) -> StateError:
+def _foreign_owner_error(directory: Path) -> StateError:
     return StateError(f"{directory} belongs to another user: set XDG_STATE_HOME")
 
 
@@ -80,7 +80,7 @@ def make_state_directory() -> None:
     directory = state_directory()
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     if not files.is_owned_by_current_user(directory):
-        raise _other_user_error(directory)
+        raise _foreign_owner_error(directory)
 
 
 def state_path(name: str) -> Path:
@@ -90,7 +90,7 @@ def state_path(name: str) -> Path:
     return state_directory() / f"{name}.json"
 
 
-def is_alive(path: Path) -> bool:
+def is_owner_running(path: Path) -> bool:
     """Return whether a state file's owner is running. If it isn't, remove the file."""
     try:
         descriptor = files.open_descriptor(path, os.O_RDWR)
@@ -124,10 +124,14 @@ def claim_state_file(name: str | None) -> Iterator[Path]:
     If no name is given, use the first available one of "default", "default-2", "default-3" and so
     on.
     """
-    names = [name] if name else (f"{DEFAULT_NAME}-{i}" if i > 1 else DEFAULT_NAME for i in count(1))
+    names = (
+        [name]
+        if name
+        else (f"{DEFAULT_CLUSTER_NAME}-{i}" if i > 1 else DEFAULT_CLUSTER_NAME for i in count(1))
+    )
     for each in names:
         path = state_path(each)
-        if is_alive(path):
+        if is_owner_running(path):
             continue
         make_state_directory()
         descriptor = files.open_descriptor(path, os.O_RDWR | os.O_CREAT, 0o600)
@@ -171,7 +175,7 @@ def running_clusters() -> list[RunningCluster]:
         paths = sorted(state_directory().glob("*.json"))
     except (StateError, OSError):
         return []  # No cluster can have been started without a usable state directory.
-    return [read_state(path) for path in paths if is_alive(path) and path.stat().st_size]
+    return [read_state(path) for path in paths if is_owner_running(path) and path.stat().st_size]
 
 
 def find_running(name: str | None) -> RunningCluster:
@@ -179,7 +183,7 @@ def find_running(name: str | None) -> RunningCluster:
     running = {state.name: state for state in running_clusters()}
     if not running:
         raise StateError("no cluster is running; start one with 'clustrio up'")
-    chosen = name or (next(iter(running)) if len(running) == 1 else DEFAULT_NAME)
+    chosen = name or (next(iter(running)) if len(running) == 1 else DEFAULT_CLUSTER_NAME)
     if chosen not in running:
         raise StateError(f"choose a cluster with --name: {', '.join(running)}")
     return running[chosen]
@@ -188,7 +192,7 @@ def find_running(name: str | None) -> RunningCluster:
 def stop_cluster(name: str) -> RunningCluster:
     """Stop a cluster, wait for it to exit, and return its last state. May raise StateError."""
     path = state_path(name)
-    if not is_alive(path):
+    if not is_owner_running(path):
         running = [state.name for state in running_clusters()]
         others = f"; running: {', '.join(running)}" if running else ""
         raise StateError(f"no cluster named {name!r} is running{others}")
@@ -196,7 +200,7 @@ def stop_cluster(name: str) -> RunningCluster:
     if not children.stop(state.supervisor_pid):
         children.kill(state.supervisor_pid)
     deadline_s = time.monotonic() + _STOP_TIMEOUT_S
-    while is_alive(path):
+    while is_owner_running(path):
         if time.monotonic() > deadline_s:
             raise StateError(f"the cluster {name!r} did not stop within {_STOP_TIMEOUT_S:g} s")
         time.sleep(0.01)

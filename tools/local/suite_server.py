@@ -12,7 +12,7 @@ from .ports import HOST
 #: worker, uses that server instead of starting another one on the same port.
 RUN_URL_ENV_VAR: Final = "CLUSTRIO_RUN_URL"
 #: Depending on the client, `localhost` resolves to either of these addresses.
-_LOCALHOST: Final = (HOST, "::1")
+_LOCALHOST_ADDRESSES: Final = (HOST, "::1")
 _CONNECT_TIMEOUT_S: Final = 1.0
 
 
@@ -25,22 +25,22 @@ def suite_server(
     Port 0 picks a free port. Raises PortInUseError if anything else listens on the port, because
     test suites usually flush the server that they find there.
     """
-    if any(_is_listening(host, port) for host in _LOCALHOST):
+    if any(_is_listening(host, port) for host in _LOCALHOST_ADDRESSES):
         raise PortInUseError(port, f"port {port} is already in use")
     options = {"bind": f"{HOST} -::1", **directives}
     with contextlib.ExitStack() as stack:
         if is_cluster:
-            from .cluster import PROCESSES, LocalCluster
+            from .cluster import PROCESSES_MODE, LocalCluster
             from .internal_options import InternalOptions
 
             # Replicas would be of no use, because nothing injects faults into this cluster.
             cluster = LocalCluster(
                 replicas=0,
-                mode=PROCESSES,
+                mode=PROCESSES_MODE,
                 port=port or None,
                 node_timeout_ms=15_000,
                 options=options,
-                _internal=InternalOptions(relayed=False),
+                _internal=InternalOptions(uses_relay=False),
             )
             url = stack.enter_context(cluster).url
         else:
@@ -48,7 +48,7 @@ def suite_server(
 
             server = stack.enter_context(Server(port=port, options=options))
             # The suite was written for a Redis server, which doesn't notice a frozen clock.
-            server._require_started().run(lambda node: node.ignore_frozen_time())
+            server._require_started().run_in_thread(lambda node: node.ignore_frozen_time())
             url = server.url
         yield {"REDIS_URL": url, RUN_URL_ENV_VAR: url}
 

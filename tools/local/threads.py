@@ -17,14 +17,14 @@ import trio
 
 from ...node.config.syntax import ConfigError, ConfigFileError
 from ...node.platforms.clocks import monotonic
-from ...node.runtime.clients.idle import IdleClock
+from ...node.runtime.clients.idle import ServeWhileIdleClock
 from .background_gc import collecting_in_background
 from .engine import LaunchSpec
 from .errors import NodeDownError, NodeStartError
 from .full_disk import FillableDisk
 from .node_server import EmbeddableServer
 from .scripted import ScriptedReplies, ScriptedReply
-from .system_load import busy_machine_hint, slowness
+from .system_load import busy_machine_hint, timeout_scale_factor
 
 _START_TIMEOUT_S = 30.0
 _STOP_TIMEOUT_S = 10.0
@@ -58,12 +58,12 @@ class NodeThread:
         """
         self._on_prepared = on_prepared
         self._name, self._options, self._launch = name, options, launch
-        self._resumed = threading.Event()
+        self._resume_event = threading.Event()
         self._ready = threading.Event()
         self._failure: BaseException | None = None
-        self._scope = trio.CancelScope()
+        self._cancel_scope = trio.CancelScope()
         #: The event loop of the thread; None until it runs.
-        self._token: trio.lowlevel.TrioToken | None = None
+        self._trio_token: trio.lowlevel.TrioToken | None = None
         self.is_paused = False
         self.disk = FillableDisk(is_full=launch is not None and launch.has_full_disk)
         self.thread = threading.Thread(target=self._run, name=f"clustrio: {name}", daemon=True)
@@ -73,7 +73,7 @@ class NodeThread:
         """Wait until the node listens."""
         started_s = monotonic()
         while not self._ready.wait(_START_TIMEOUT_S):
-            if monotonic() - started_s > _START_TIMEOUT_S * slowness():
+            if monotonic() - started_s > _START_TIMEOUT_S * timeout_scale_factor():
                 break
         if self._failure is not None or not self._ready.is_set():
             reason = self._failure or f"timed out while starting{busy_machine_hint()}"
@@ -102,9 +102,9 @@ class NodeThread:
                 is_private=launch is None,
             )
             try:
-                self._server.prepare(
-                    is_fresh=launch is not None and launch.is_fresh,
-                    reports=launch.reports if launch else "",
+                self._server.listen_and_load_config(
+                    is_fresh=launch is not None and launch.is_first_start,
+                    reports=launch.report_address if launch else "",
                 )
                 self._on_prepared(self._server)
             except BaseException:
@@ -120,7 +120,7 @@ class NodeThread:
             self._ready.set()
             return
         try:
-            trio.run(self._serve, clock=IdleClock(self._server.plane))
+            trio.run(self._serve, clock=ServeWhileIdleClock(self._server.plane))
         except BaseException as failure:
             self._failure = failure
             self._server.log.exception("The node failed", failure)
@@ -134,27 +134,27 @@ class NodeThread:
         self._server.crash()
 
     async def _serve(self) -> None:
-        self._token = trio.lowlevel.current_trio_token()
+        self._trio_token = trio.lowlevel.current_trio_token()
         self._ready.set()
-        with self._scope:
+        with self._cancel_scope:
             await self._server.run()
-            self._server.release_files()
-        if self._scope.cancelled_caught:
+            self._server.release_nodes_conf_lock()
+        if self._cancel_scope.cancelled_caught:
             self._server.crash()
 
-    def call(self, *calls: object) -> None:
+    def schedule_in_thread(self, *calls: object) -> None:
         """Schedule functions to run in the node's thread, unless it has exited."""
         self._ready.wait(_START_TIMEOUT_S)
-        if self._token is None:
+        if self._trio_token is None:
             return
         for each in calls:
             assert callable(each)
             try:
-                self._token.run_sync_soon(each)
+                self._trio_token.run_sync_soon(each)
             except trio.RunFinishedError:
                 return
 
-    def run(self, function: Callable[[EmbeddableServer], T]) -> T:
+    def run_in_thread(self, function: Callable[[EmbeddableServer], T]) -> T:
         """Run a function in the thread, and wait for its result."""
         result: Future[T] = Future()
 
@@ -164,7 +164,7 @@ class NodeThread:
             except Exception as failure:
                 result.set_exception(failure)
 
-        self.call(in_thread)
+        self.schedule_in_thread(in_thread)
         started_s = monotonic()
         while self.thread.is_alive() and monotonic() - started_s < _START_TIMEOUT_S:
             with contextlib.suppress(TimeoutError):
@@ -177,25 +177,27 @@ class NodeThread:
     def pause(self) -> None:
         """Block the node's thread, and wait until it has stopped running."""
         frozen = threading.Event()
-        self._resumed.clear()
+        self._resume_event.clear()
 
         def freeze() -> None:
             frozen.set()
-            self._resumed.wait()
+            self._resume_event.wait()
 
-        self.call(freeze)
+        self.schedule_in_thread(freeze)
         if not frozen.wait(_STOP_TIMEOUT_S):
             # Otherwise, the node would freeze later, without anyone to resume it.
-            self._resumed.set()
+            self._resume_event.set()
             raise NodeDownError(f"{self._name} did not pause in time")
         self.is_paused = True
 
     def resume(self) -> None:
         self.is_paused = False
-        self._resumed.set()
+        self._resume_event.set()
 
-    def end(self, *, in_order: bool) -> None:
-        self.call(self._server.request_stop if in_order else self._scope.cancel)
+    def stop_and_join(self, *, graceful: bool) -> None:
+        self.schedule_in_thread(
+            self._server.request_stop if graceful else self._cancel_scope.cancel
+        )
         self.resume()
         self.thread.join(_STOP_TIMEOUT_S)
         if self.thread.is_alive():
@@ -203,27 +205,27 @@ class NodeThread:
 
     def kill(self) -> None:
         """Simulate a crash, even if a script is running."""
-        self._server.stops_scripts = True
-        self.end(in_order=False)
+        self._server.should_stop_slow_scripts = True
+        self.stop_and_join(graceful=False)
 
-    def clear(self) -> bool:
+    def reset_to_initial_state(self) -> bool:
         """Remove all clients and data. Return False if a full reset requires a restart."""
-        self._server.stops_scripts = True
-        return self.run(EmbeddableServer.clear)
+        self._server.should_stop_slow_scripts = True
+        return self.run_in_thread(EmbeddableServer.reset_to_initial_state)
 
     def shut_down(self) -> None:
         """Save the data and stop the node, as SHUTDOWN does."""
         if self._failure is not None:
             self.thread.join(_STOP_TIMEOUT_S)
             return
-        self._server.stops_scripts = True
+        self._server.should_stop_slow_scripts = True
         self.resume()
         try:
-            self.run(EmbeddableServer.save_for_shutdown)
+            self.run_in_thread(EmbeddableServer.save_for_shutdown)
         finally:
-            self.end(in_order=True)
+            self.stop_and_join(graceful=True)
 
-    def script(self, rule: ScriptedReply | None) -> None:
+    def set_scripted_reply(self, rule: ScriptedReply | None) -> None:
         """Add a scripted reply, or remove all if `rule` is None."""
         script = self._server.script
         if rule is None:
@@ -236,7 +238,7 @@ class NodeThread:
         if self.is_paused:
             change(self._server.script)
         else:
-            self.run(lambda server: change(server.script))
+            self.run_in_thread(lambda server: change(server.script))
 
 
 class ThreadEngine:
@@ -262,10 +264,10 @@ class ThreadEngine:
         return os.getpid()
 
     def kill(self, index: int) -> None:
-        self._nodes.pop(index).end(in_order=False)
+        self._nodes.pop(index).stop_and_join(graceful=False)
 
     def stop(self, index: int) -> None:
-        self._nodes.pop(index).end(in_order=True)
+        self._nodes.pop(index).stop_and_join(graceful=True)
 
     def pause(self, index: int) -> None:
         self._nodes[index].pause()
@@ -276,10 +278,10 @@ class ThreadEngine:
     def set_disk_full(self, index: int, *, is_full: bool) -> None:
         self._nodes[index].disk.set_full(is_full=is_full)
 
-    def script(self, index: int, rule: ScriptedReply | None) -> None:
-        self._nodes[index].script(rule)
+    def set_scripted_reply(self, index: int, rule: ScriptedReply | None) -> None:
+        self._nodes[index].set_scripted_reply(rule)
 
-    def discard_script(self, index: int, rule: ScriptedReply) -> None:
+    def discard_scripted_reply(self, index: int, rule: ScriptedReply) -> None:
         self._nodes[index].change_scripted_replies(lambda scripts: scripts.discard(rule))
 
     def close(self) -> None:

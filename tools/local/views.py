@@ -17,7 +17,7 @@ from ..common.wire import CallError, LocalConnection
 from .errors import LocalServerError, NodeStartError, WaitTimeoutError
 from .node import Node
 from .shape import NodePlan
-from .system_load import busy_machine_hint, slowness
+from .system_load import busy_machine_hint, timeout_scale_factor
 
 #: A generous default timeout, which only costs time when something fails.
 DEFAULT_WAIT_TIMEOUT_S: Final = 120.0
@@ -33,28 +33,29 @@ class NodeView:
     is_running: bool
     is_paused: bool
     #: CLUSTER INFO; empty if the node doesn't answer.
-    cluster: Mapping[str, str]
+    cluster_info: Mapping[str, str]
     #: CLUSTER NODES, by ID.
-    nodes: Mapping[str, ClusterNodesLine]
-    replication: Mapping[str, str]
+    cluster_nodes: Mapping[str, ClusterNodesLine]
+    replication_info: Mapping[str, str]
 
     def __str__(self) -> str:
-        if not self.cluster:
+        if not self.cluster_info:
             return f"node {self.index + 1}: {'paused' if self.is_paused else 'down'}"
-        link = self.replication.get("master_link_status")
+        link = self.replication_info.get("master_link_status")
         entries = [
-            (str(line.address), _role(line), line.failure_flag) for line in self.nodes.values()
+            (str(line.address), _role(line), line.failure_flag)
+            for line in self.cluster_nodes.values()
         ]
         seen = ", ".join(" ".join(filter(None, each)) for each in entries)
-        role = _role(myself_line(self.nodes))
+        role = _role(myself_line(self.cluster_nodes))
         return (
-            f"node {self.index + 1}: {role}, state {self.cluster.get('cluster_state')}"
+            f"node {self.index + 1}: {role}, state {self.cluster_info.get('cluster_state')}"
             f"{', link ' + link if link else ''}, sees {seen}"
         )
 
 
 @frozen
-class Snapshot:
+class NodeViewsSnapshot:
     """The views of all nodes at about the same time."""
 
     views: tuple[NodeView, ...]
@@ -62,13 +63,13 @@ class Snapshot:
     @property
     def nodes_agree(self) -> bool:
         """Whether all reachable nodes agree."""
-        shapes = [comparable_view(view.nodes) for view in self.views if view.cluster]
+        shapes = [comparable_view(view.cluster_nodes) for view in self.views if view.cluster_info]
         return all(shape == shapes[0] for shape in shapes)
 
     @property
     def unresponsive_summary(self) -> str:
         """A description of the nodes that don't respond."""
-        return ", ".join(str(view) for view in self.views if not view.cluster)
+        return ", ".join(str(view) for view in self.views if not view.cluster_info)
 
     def __str__(self) -> str:
         return "\n".join(map(str, self.views))
@@ -85,9 +86,9 @@ def fetch_node_view(node: Node) -> NodeView:
                 node.index,
                 is_running=True,
                 is_paused=False,
-                cluster=node.cluster_info(),
-                nodes=node.cluster_nodes(),
-                replication=node.info("replication"),
+                cluster_info=node.cluster_info(),
+                cluster_nodes=node.cluster_nodes(),
+                replication_info=node.info("replication"),
             )
         except (OSError, CallError, LocalServerError):
             # The node is just starting or stopping.
@@ -115,8 +116,8 @@ def _describe_node_state(node: Node, numbers: Mapping[str, int]) -> str:
     return f"replicates {numbers.get(own.primary_id, own.primary_id[:8])}"
 
 
-def take_snapshot(nodes: Iterable[Node]) -> Snapshot:
-    return Snapshot(tuple(map(fetch_node_view, nodes)))
+def take_snapshot(nodes: Iterable[Node]) -> NodeViewsSnapshot:
+    return NodeViewsSnapshot(tuple(map(fetch_node_view, nodes)))
 
 
 def owned_slots(requested: Sequence[Node], nodes: Sequence[Node]) -> dict[Node, SlotSet]:
@@ -125,8 +126,8 @@ def owned_slots(requested: Sequence[Node], nodes: Sequence[Node]) -> dict[Node, 
     A node that was restarted or isolated may still claim slots that have failed over. One of the
     other `nodes` is therefore asked too, and the highest config epoch wins.
     """
-    others = map(_lines_if_responsive, (node for node in nodes if node not in requested))
-    lines = [line for node in requested for line in _lines_if_responsive(node)]
+    others = map(_cluster_nodes_if_responsive, (node for node in nodes if node not in requested))
+    lines = [line for node in requested for line in _cluster_nodes_if_responsive(node)]
     lines += next(filter(None, others), [])
     slots = dict.fromkeys(requested, SlotSet())
     taken = SlotSet()
@@ -138,14 +139,16 @@ def owned_slots(requested: Sequence[Node], nodes: Sequence[Node]) -> dict[Node, 
     return slots
 
 
-def _lines_if_responsive(node: Node) -> list[ClusterNodesLine]:
+def _cluster_nodes_if_responsive(node: Node) -> list[ClusterNodesLine]:
     """Return a node's view of all nodes, or an empty list if it doesn't answer promptly."""
     if not node.is_up:
         return []
     with (
         contextlib.suppress(OSError, CallError),
         contextlib.closing(
-            LocalConnection(node.plan.ports.port, _QUICK_QUERY_TIMEOUT_S * slowness())
+            LocalConnection(
+                node.launch_plan.ports.port, _QUICK_QUERY_TIMEOUT_S * timeout_scale_factor()
+            )
         ) as caller,
     ):
         reply = caller.call("CLUSTER", "NODES")
@@ -172,15 +175,15 @@ def failover_pending_reason(lost: Node, slots: SlotSet, nodes: Sequence[Node]) -
     return "" if others else "no other node is running"
 
 
-def unhealthy_reason(nodes: Sequence[Node], snapshot: Snapshot | None = None) -> str:
+def unhealthy_reason(nodes: Sequence[Node], snapshot: NodeViewsSnapshot | None = None) -> str:
     """Return why the cluster isn't healthy according to its nodes, or an empty string."""
     snapshot = snapshot or take_snapshot(nodes)
     for node, view in zip(nodes, snapshot.views, strict=True):
-        if node.is_running and not node.is_paused and not view.cluster:
+        if node.is_running and not node.is_paused and not view.cluster_info:
             return f"{node} is not responding"
-        if view.cluster and view.cluster.get("cluster_state") != "ok":
-            return f"{node} reports cluster_state:{view.cluster.get('cluster_state')}"
-        link = view.replication.get("master_link_status")
+        if view.cluster_info and view.cluster_info.get("cluster_state") != "ok":
+            return f"{node} reports cluster_state:{view.cluster_info.get('cluster_state')}"
+        link = view.replication_info.get("master_link_status")
         if link is not None and link != "up":
             return f"{node} reports master_link_status:{link}"
     if not snapshot.nodes_agree:
@@ -188,7 +191,7 @@ def unhealthy_reason(nodes: Sequence[Node], snapshot: Snapshot | None = None) ->
     return ""
 
 
-def startup_pending_reason(nodes: Sequence[Node], snapshot: Snapshot) -> str:
+def startup_pending_reason(nodes: Sequence[Node], snapshot: NodeViewsSnapshot) -> str:
     """Like `unhealthy_reason`, but also require links between all nodes."""
     missing = unhealthy_reason(nodes, snapshot)
     if missing:
@@ -201,7 +204,7 @@ def startup_pending_reason(nodes: Sequence[Node], snapshot: Snapshot) -> str:
             if not line.is_connected:
                 return f"{node} has no link to {line.address}"
     for node, view in zip(nodes, snapshot.views, strict=True):
-        copies, replicas = map(view.replication.get, ("durable_copies", "connected_slaves"))
+        copies, replicas = map(view.replication_info.get, ("durable_copies", "connected_slaves"))
         if copies is not None and int(copies) <= int(replicas or 0):
             return f"{node} reports only {copies} copies of its durable data"
     return ""
@@ -238,7 +241,7 @@ def wait_until(
             return f"{type(failure).__name__}: {failure}"
 
     def on_pending(missing: str, elapsed_s: float) -> None:
-        if elapsed_s > timeout_s and elapsed_s > timeout_s * slowness():
+        if elapsed_s > timeout_s and elapsed_s > timeout_s * timeout_scale_factor():
             raise WaitTimeoutError(
                 f"timed out after {elapsed_s:.1f} s ({description}): {missing}\n"
                 f"{take_snapshot(nodes)}{busy_machine_hint()}"

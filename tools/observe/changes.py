@@ -15,8 +15,8 @@ from ...slots.slotset import SlotSet
 #: Counters in CLUSTER INFO that increase during an election.
 VOTE_REQUESTS_FIELD: Final = "cluster_stats_messages_auth-req_sent"
 VOTES_GRANTED_FIELD: Final = "cluster_stats_messages_auth-ack_sent"
-_HEALTH_KINDS: Final = {"fail?": "pfail", "fail": "fail", "ok": "healthy"}
-_KIND_ORDER: Final = (
+_CHANGE_KIND_BY_HEALTH: Final = {"fail?": "pfail", "fail": "fail", "ok": "healthy"}
+_CHANGE_KIND_ORDER: Final = (
     "joined",
     "reachable",
     "healthy",
@@ -49,10 +49,10 @@ class NodeState:
     slots: SlotSet = field(factory=SlotSet)
     config_epoch: int = 0
     #: This node's view of each peer's health, by node ID.
-    health: Mapping[str, str] = field(factory=dict)
+    peer_health: Mapping[str, str] = field(factory=dict)
     #: Maps each slot that the node is migrating or importing to the node at the other end.
     open_slots: Mapping[int, str] = field(factory=dict)
-    state: str = ""
+    cluster_state: str = ""
     vote_requests_sent: int = 0
     votes_granted: int = 0
 
@@ -89,7 +89,7 @@ def events_between(before: ClusterSnapshot, after: ClusterSnapshot) -> list[View
             found.append(ViewChange("left", old.name, f"{old.name} has left"))
     found += _slot_ownership_changes(before, after)
     # Sort causes before their effects, regardless of the order in which the nodes were polled.
-    return sorted(found, key=lambda event: _KIND_ORDER.index(event.kind))
+    return sorted(found, key=lambda event: _CHANGE_KIND_ORDER.index(event.kind))
 
 
 def _reachability_changes(old: NodeState, new: NodeState) -> Iterator[ViewChange]:
@@ -100,13 +100,13 @@ def _reachability_changes(old: NodeState, new: NodeState) -> Iterator[ViewChange
 
 
 def _health_changes(old: NodeState, new: NodeState, after: ClusterSnapshot) -> Iterator[ViewChange]:
-    for node_id, health in new.health.items():
-        if health != old.health.get(node_id, "ok"):
+    for node_id, health in new.peer_health.items():
+        if health != old.peer_health.get(node_id, "ok"):
             name = after[node_id].name if node_id in after else node_id[:8]
-            kind = _HEALTH_KINDS[health]
+            kind = _CHANGE_KIND_BY_HEALTH[health]
             yield ViewChange(kind, name, f"{new.name} sees {name} as {kind.upper()}")
-    if new.state != old.state:
-        yield ViewChange("state", new.name, f"{new.name} reports cluster_state:{new.state}")
+    if new.cluster_state != old.cluster_state:
+        yield ViewChange("state", new.name, f"{new.name} reports cluster_state:{new.cluster_state}")
 
 
 def _role_changes(old: NodeState, new: NodeState, after: ClusterSnapshot) -> Iterator[ViewChange]:

@@ -7,10 +7,10 @@ be reconstructed afterwards, such as votes, are omitted.
 from collections.abc import Iterator
 
 from ...node.client.nodes import FAIL, PFAIL, parse_nodes
-from .event_log import Fields
+from .event_log import ReportFields
 
 
-def reports_from_cluster_nodes(text: str) -> Iterator[tuple[str, str, Fields]]:
+def reports_from_cluster_nodes(text: str) -> Iterator[tuple[str, str, ReportFields]]:
     """Yield (reporting node ID, event name, fields) tuples derived from CLUSTER NODES."""
     lines = parse_nodes(text)
     own = next((line for line in lines.values() if "myself" in line.flags), None)
@@ -27,7 +27,11 @@ def reports_from_cluster_nodes(text: str) -> Iterator[tuple[str, str, Fields]]:
     if own.primary_id is None:
         yield own.node_id, "FoundPrimary", {}
         slots = own.slots.text()
-        claim: Fields = {"node_id": own.node_id, "slots": slots, "config_epoch": own.config_epoch}
+        claim: ReportFields = {
+            "node_id": own.node_id,
+            "slots": slots,
+            "config_epoch": own.config_epoch,
+        }
         yield own.node_id, "SlotsTaken", claim
     else:
         yield own.node_id, "BecameReplica", {"primary": own.primary_id, "reason": "FOUND"}

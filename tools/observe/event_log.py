@@ -18,10 +18,10 @@ from .plans import ClusterPlanReply
 
 Event = dict[str, object]
 #: The fields of a gossip core event.
-Fields = Mapping[str, str | int | None]
+ReportFields = Mapping[str, str | int | None]
 
 #: The reasons for a promotion that transfer the old primary's slots to the new one.
-_FAILOVER_REASONS: Final = ("ELECTED", "TAKEOVER")
+_FAILOVER_PROMOTION_REASONS: Final = ("ELECTED", "TAKEOVER")
 
 
 @frozen
@@ -39,33 +39,33 @@ class EventLog:
     """Tracks a cluster's state. Methods that record a change return the resulting events."""
 
     def __init__(self, members: Iterable[NewNode], timeout_ms: int) -> None:
-        self.timeout_ms = timeout_ms
+        self.node_timeout_ms = timeout_ms
         self._nodes: dict[int, KnownNode] = {}
-        self._numbers: dict[str, int] = {}
-        self._won_epochs: dict[int, int] = {}
+        self._node_number_by_id: dict[str, int] = {}
+        self._won_epoch_by_node: dict[int, int] = {}
         #: Whether a client has asked for continuous test requests.
         self.is_sending_test_requests = False
         #: None unless the cluster is self-managing.
         self.plan: ClusterPlanReply | None = None
         for member in members:
-            self._add(member)
+            self._add_node(member)
 
-    def _add(self, member: NewNode) -> KnownNode:
+    def _add_node(self, member: NewNode) -> KnownNode:
         number = len(self._nodes) + 1
         values = member.node_id, member.address, member.replica_of, member.slots, member.zone
         node = KnownNode(number, *values)
         self._nodes[number] = node
-        self._numbers[member.node_id] = number
+        self._node_number_by_id[member.node_id] = number
         return node
 
     # --- current state ----------------------------------------------------------------------------
 
-    def hello_event(self, t: float) -> Event:
+    def full_state_event(self, t: float) -> Event:
         """Return the complete state, as the first event for a new client."""
         return {
             "t": round(t, 1),
             "what": "hello",
-            "timeout": self.timeout_ms,
+            "timeout": self.node_timeout_ms,
             "sending": self.is_sending_test_requests,
             **({} if self.plan is None else {"plan": self._plan_fields(self.plan)}),
             "nodes": [
@@ -74,7 +74,7 @@ class EventLog:
                     "id": node.node_id,
                     "addr": node.address,
                     "of": node.replica_of or node.successor,
-                    "fault": node.fault,
+                    "fault": node.injected_fault,
                     "copying": node.is_syncing,
                     "failed": node.is_failed,
                     **({"zone": node.zone} if node.zone else {}),
@@ -93,7 +93,7 @@ class EventLog:
         return self._nodes[number].slots
 
     @property
-    def owners(self) -> list[int]:
+    def slot_owners(self) -> list[int]:
         """The nodes that serve slots."""
         return [node.number for node in self._voters()]
 
@@ -116,12 +116,14 @@ class EventLog:
     @property
     def queryable_nodes(self) -> list[int]:
         """The nodes that can be queried about the cluster, with the most up-to-date ones first."""
-        nodes = [node for node in self._nodes.values() if node.fault in (None, "wipe")]
+        nodes = [node for node in self._nodes.values() if node.injected_fault in (None, "wipe")]
         nodes.sort(key=lambda node: (node.is_syncing, not (node.slots or node.replica_of)))
-        return [node.number for node in sorted(nodes, key=lambda node: node.fault is not None)]
+        return [
+            node.number for node in sorted(nodes, key=lambda node: node.injected_fault is not None)
+        ]
 
     def fault_of(self, number: int) -> str | None:
-        return self._nodes[number].fault
+        return self._nodes[number].injected_fault
 
     @property
     def isolated_primaries(self) -> list[tuple[int, int]]:
@@ -132,9 +134,9 @@ class EventLog:
         return [
             (node.number, node.successor)
             for node in self._nodes.values()
-            if node.fault == "isolate"
+            if node.injected_fault == "isolate"
             and node.successor is not None
-            and node.has_stepped_down
+            and node.has_stopped_in_minority
             and not node.has_reported_lost_writes
         ]
 
@@ -152,63 +154,63 @@ class EventLog:
     # --- user actions -----------------------------------------------------------------------------
 
     def record_fault(
-        self, t: float, number: int, fault: str, by: str, extra_fields: Fields
+        self, t: float, number: int, fault: str, by: str, extra_fields: ReportFields
     ) -> list[Event]:
         """Record that a fault was injected into a node."""
         node = self._nodes[number]
-        node.fault = fault
+        node.injected_fault = fault
         node.has_reported_lost_writes = False
         if fault != "slow":
             node.silent_since = t
-        return [_event(t, "fault", n=number, fault=fault, by=by, **extra_fields)]
+        return [_make_event(t, "fault", n=number, fault=fault, by=by, **extra_fields)]
 
     def record_repair(self, t: float, number: int) -> list[Event]:
         """Record that a node's fault was removed."""
         node = self._nodes[number]
-        fault, node.fault, node.silent_since = node.fault, None, None
-        node.has_stepped_down = False
+        fault, node.injected_fault, node.silent_since = node.injected_fault, None, None
+        node.has_stopped_in_minority = False
         if fault != "slow":
             # The node may have been replaced, and has missed the latest writes.
             node.is_syncing = True
         for other in self._nodes.values():
-            other.is_stuck = False
-        return [_event(t, "healed", n=number, fault=fault)]
+            other.has_no_failure_quorum = False
+        return [_make_event(t, "healed", n=number, fault=fault)]
 
     def record_node_added(self, t: float, member: NewNode, total: int) -> list[Event]:
         """Record that a new node was started, and will receive `total` slots."""
-        node = self._add(member)
+        node = self._add_node(member)
         extra_fields = {"id": node.node_id, "addr": node.address, "total": total}
         extra_fields |= {"zone": node.zone} if node.zone else {}
-        return [_event(t, "joined", n=node.number, **extra_fields)]
+        return [_make_event(t, "joined", n=node.number, **extra_fields)]
 
     def record_node_removed(self, t: float) -> list[Event]:
         """Record that the most recently added node was permanently stopped."""
         number, node = self._nodes.popitem()
-        del self._numbers[node.node_id]
+        del self._node_number_by_id[node.node_id]
         for other in self._nodes.values():
             other.replica_of = None if other.replica_of == number else other.replica_of
-        return [_event(t, "left", n=number)]
+        return [_make_event(t, "left", n=number)]
 
     def record_migration_start(self, t: float, source: int, target: int, total: int) -> list[Event]:
         """Record the start of a slot migration."""
-        return [_event(t, "moving", **{"from": source}, to=target, total=total)]
+        return [_make_event(t, "moving", **{"from": source}, to=target, total=total)]
 
     def record_manual_failover(self, t: float, number: int) -> list[Event]:
         """Record that a manual failover was requested."""
-        return [_event(t, "ordered", n=number, place=self._nodes[number].replica_of)]
+        return [_make_event(t, "ordered", n=number, place=self._nodes[number].replica_of)]
 
     def record_scripted_reply(self, t: float, key: str, reply: str, times: int) -> list[Event]:
         """Record that a scripted reply was set up for a key."""
-        return [_event(t, "scripted", key=key, reply=reply, times=times)]
+        return [_make_event(t, "scripted", key=key, reply=reply, times=times)]
 
     def record_test_requests(self, t: float, *, is_on: bool) -> list[Event]:
         """Record that test requests were turned on or off."""
         self.is_sending_test_requests = is_on
-        return [_event(t, "sending", on=is_on)]
+        return [_make_event(t, "sending", on=is_on)]
 
     def record_action_failure(self, t: float, text: str) -> list[Event]:
         """Record that an action failed."""
-        return [_event(t, "trouble", text=text)]
+        return [_make_event(t, "trouble", text=text)]
 
     def record_in_sync(self, t: float, number: int) -> list[Event]:
         """Record that a node is in sync."""
@@ -216,37 +218,44 @@ class EventLog:
         if not node.is_syncing:
             return []
         node.is_syncing = False
-        return [_event(t, "ready", n=number)]
+        return [_make_event(t, "ready", n=number)]
 
     def record_lost_writes(self, t: float, number: int, writes: int) -> list[Event]:
         """Record how many writes of a partitioned primary never reached its successor."""
         node = self._nodes[number]
         node.has_reported_lost_writes = True
-        return [_event(t, "lost", n=number, to=node.successor, writes=writes)] if writes else []
+        return (
+            [_make_event(t, "lost", n=number, to=node.successor, writes=writes)] if writes else []
+        )
 
     # --- node reports -----------------------------------------------------------------------------
 
-    def handle_report(self, t: float, node_id: str, kind: str, fields: Fields) -> list[Event]:
+    def handle_report(self, t: float, node_id: str, kind: str, fields: ReportFields) -> list[Event]:
         """Handle a report from a node's gossip core. `kind` is the name of the event class."""
-        number, method = self._numbers.get(node_id), _HANDLERS.get(kind)
+        number, method = self._node_number_by_id.get(node_id), _REPORT_HANDLERS.get(kind)
         if method is None:
             return []
         if number is None:
-            return self._handle_report_from_replacement(t, node_id, kind, fields)
+            return self._handle_wiped_node_report(t, node_id, kind, fields)
         events = method(self, t, self._nodes[number], fields)
-        return events + self._activate_due_replacements(t) if events else []
+        return events + self._adopt_due_replacement_ids(t) if events else []
 
-    def _node_in_field(self, fields: Fields, name: str = "node_id") -> KnownNode | None:
-        return self._nodes.get(self._numbers.get(str(fields[name]), 0))
+    def _node_named_in_field(self, fields: ReportFields, name: str = "node_id") -> KnownNode | None:
+        return self._nodes.get(self._node_number_by_id.get(str(fields[name]), 0))
 
-    def _on_connection_refused(self, t: float, by: KnownNode, fields: Fields) -> list[Event]:
-        by.was_refused = True
+    def _on_connection_refused(self, t: float, by: KnownNode, fields: ReportFields) -> list[Event]:
+        by.next_suspicion_is_refusal = True
         return []
 
-    def _on_node_suspected(self, t: float, by: KnownNode, fields: Fields) -> list[Event]:
-        node = self._node_in_field(fields)
-        was_refused, by.was_refused = by.was_refused, False
-        if node is None or not by.slots or by.number in node.suspected_by or by.fault == "isolate":
+    def _on_node_suspected(self, t: float, by: KnownNode, fields: ReportFields) -> list[Event]:
+        node = self._node_named_in_field(fields)
+        was_refused, by.next_suspicion_is_refusal = by.next_suspicion_is_refusal, False
+        if (
+            node is None
+            or not by.slots
+            or by.number in node.suspected_by
+            or by.injected_fault == "isolate"
+        ):
             # A partitioned node suspects all of its peers, which the `stepped` event already
             # covers.
             return []
@@ -254,18 +263,24 @@ class EventLog:
         if node.is_failed:
             return []
         if node.silent_since is None:
-            node.silent_since = t if was_refused else t - self.timeout_ms
+            node.silent_since = t if was_refused else t - self.node_timeout_ms
         count, needed = len(node.suspected_by), self._quorum()
-        events = [_event(t, "suspected", n=node.number, by=by.number, count=count, needed=needed)]
+        events = [
+            _make_event(t, "suspected", n=node.number, by=by.number, count=count, needed=needed)
+        ]
         if was_refused:
             events[0]["refuses"] = True
         available_voters = [
             voter for voter in self._voters() if voter.is_responsive and voter is not node
         ]
-        if len(available_voters) < needed and count >= len(available_voters) and not node.is_stuck:
-            node.is_stuck = True
+        if (
+            len(available_voters) < needed
+            and count >= len(available_voters)
+            and not node.has_no_failure_quorum
+        ):
+            node.has_no_failure_quorum = True
             events.append(
-                _event(
+                _make_event(
                     t,
                     "stuck",
                     n=node.number,
@@ -279,39 +294,43 @@ class EventLog:
     def _voter_count(self) -> int:
         return len(self._voters())
 
-    def _on_node_recovered(self, t: float, by: KnownNode, fields: Fields) -> list[Event]:
-        node = self._node_in_field(fields)
+    def _on_node_recovered(self, t: float, by: KnownNode, fields: ReportFields) -> list[Event]:
+        node = self._node_named_in_field(fields)
         if node is None:
             return []
-        is_last = node.is_failed and not node.suspected_by and by.number == node.failed_by
+        is_last = (
+            node.is_failed and not node.suspected_by and by.number == node.first_failure_reporter
+        )
         if not (is_last or by.number in node.suspected_by):
             return []
         node.suspected_by.discard(by.number)
-        if not node.suspected_by and node.fault is None:
+        if not node.suspected_by and node.injected_fault is None:
             node.silent_since = None
         node.is_failed = node.is_failed and bool(node.suspected_by)
-        return [_event(t, "cleared", n=node.number, by=by.number, left=len(node.suspected_by))]
+        return [_make_event(t, "cleared", n=node.number, by=by.number, left=len(node.suspected_by))]
 
-    def _on_node_failed(self, t: float, by: KnownNode, fields: Fields) -> list[Event]:
-        node = self._node_in_field(fields)
+    def _on_node_failed(self, t: float, by: KnownNode, fields: ReportFields) -> list[Event]:
+        node = self._node_named_in_field(fields)
         if node is None or node.is_failed:
             return []
-        node.is_failed, node.failed_by = True, by.number
+        node.is_failed, node.first_failure_reporter = True, by.number
         needed, voters = self._quorum(), self._voter_count()
-        events = [_event(t, "failed", n=node.number, by=by.number, needed=needed, voters=voters)]
+        events = [
+            _make_event(t, "failed", n=node.number, by=by.number, needed=needed, voters=voters)
+        ]
         if node.slots and not self.in_sync_replicas_of(node.number):
-            events.append(_event(t, "orphaned", n=node.number, slots=len(node.slots)))
+            events.append(_make_event(t, "orphaned", n=node.number, slots=len(node.slots)))
         return events
 
-    def _on_health_changed(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
+    def _on_health_changed(self, t: float, node: KnownNode, fields: ReportFields) -> list[Event]:
         is_minority = not fields["is_ok"] and fields["reason"] == "MINORITY"
-        has_changed = is_minority and not node.has_stepped_down
-        node.has_stepped_down = is_minority
+        has_changed = is_minority and not node.has_stopped_in_minority
+        node.has_stopped_in_minority = is_minority
         # The node may have no slots left because its successor was elected just before this report.
         has_served = node.slots or node.successor is not None
-        return [_event(t, "stepped", n=node.number)] if has_changed and has_served else []
+        return [_make_event(t, "stepped", n=node.number)] if has_changed and has_served else []
 
-    def _on_votes_requested(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
+    def _on_votes_requested(self, t: float, node: KnownNode, fields: ReportFields) -> list[Event]:
         if node.replica_of is None:
             return []
         extra_fields = {
@@ -319,55 +338,57 @@ class EventLog:
             "epoch": fields["epoch"],
             "needed": self._quorum(),
         }
-        return [_event(t, "asks", n=node.number, **extra_fields)]
+        return [_make_event(t, "asks", n=node.number, **extra_fields)]
 
-    def _on_vote_received(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
-        voter = self._node_in_field(fields, "by")
+    def _on_vote_received(self, t: float, node: KnownNode, fields: ReportFields) -> list[Event]:
+        voter = self._node_named_in_field(fields, "by")
         if voter is None:
             return []
         extra_fields = {"count": fields["count"], "needed": fields["needed"]}
-        return [_event(t, "vote", by=voter.number, to=node.number, **extra_fields)]
+        return [_make_event(t, "vote", by=voter.number, to=node.number, **extra_fields)]
 
-    def _on_vote_refused(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
-        candidate = self._node_in_field(fields, "to")
+    def _on_vote_refused(self, t: float, node: KnownNode, fields: ReportFields) -> list[Event]:
+        candidate = self._node_named_in_field(fields, "to")
         if candidate is None or not node.slots:
             return []
-        return [_event(t, "refused", by=node.number, to=candidate.number, why=fields["reason"])]
+        return [
+            _make_event(t, "refused", by=node.number, to=candidate.number, why=fields["reason"])
+        ]
 
-    def _on_election_won(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
-        self._won_epochs[node.number] = int(fields["epoch"] or 0)
+    def _on_election_won(self, t: float, node: KnownNode, fields: ReportFields) -> list[Event]:
+        self._won_epoch_by_node[node.number] = int(fields["epoch"] or 0)
         return []
 
-    def _on_became_primary(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
+    def _on_became_primary(self, t: float, node: KnownNode, fields: ReportFields) -> list[Event]:
         """Handle a replica's promotion. In a failover, it takes over its old primary's slots."""
         if node.replica_of is None:
             return []
         former = self._nodes.get(node.replica_of)
         node.replica_of, node.is_syncing = None, False
-        if former is None or fields["reason"] not in _FAILOVER_REASONS:
-            return [_event(t, "role", n=node.number, of=None, why=fields["reason"])]
-        epoch = self._won_epochs.pop(node.number, former.epoch + 1)
+        if former is None or fields["reason"] not in _FAILOVER_PROMOTION_REASONS:
+            return [_make_event(t, "role", n=node.number, of=None, why=fields["reason"])]
+        epoch = self._won_epoch_by_node.pop(node.number, former.epoch + 1)
         node.epoch = max(node.epoch, epoch)
         after = None if former.silent_since is None else round(t - former.silent_since, 1)
         slots, former.slots = former.slots, SlotSet()
         former.successor = node.number
         node.slots |= slots
         extra_fields = {"place": former.number, "epoch": epoch, "after": after}
-        events = [_event(t, "elected", n=node.number, **extra_fields)]
+        events = [_make_event(t, "elected", n=node.number, **extra_fields)]
         if self.plan is not None and fields["reason"] == "TAKEOVER":
             events[0]["unvoted"] = True
         if slots:
             events.append(_slots_event(t, former, node, slots, "elected"))
         return events
 
-    def _on_polled_as_primary(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
+    def _on_polled_as_primary(self, t: float, node: KnownNode, fields: ReportFields) -> list[Event]:
         """Handle a polled node that turned out to be a primary, for servers that send
         no reports.
         """
         return self._on_became_primary(t, node, {"reason": "ELECTED"})
 
-    def _on_became_replica(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
-        primary = self._node_in_field(fields, "primary")
+    def _on_became_replica(self, t: float, node: KnownNode, fields: ReportFields) -> list[Event]:
+        primary = self._node_named_in_field(fields, "primary")
         if primary is None or primary.number == node.replica_of:
             return []
         was_primary = node.replica_of is None
@@ -383,18 +404,18 @@ class EventLog:
                 if primary.is_responsive
                 else "sibling"
             )
-        return [_event(t, "role", n=node.number, of=primary.number, why=why)]
+        return [_make_event(t, "role", n=node.number, of=primary.number, why=why)]
 
-    def _on_slots_taken(self, t: float, by: KnownNode, fields: Fields) -> list[Event]:
+    def _on_slots_taken(self, t: float, by: KnownNode, fields: ReportFields) -> list[Event]:
         """Handle a report that a node has accepted a new owner for some slots."""
-        node = self._node_in_field(fields)
+        node = self._node_named_in_field(fields)
         epoch = int(fields["config_epoch"] or 0)
         if node is None or epoch < node.epoch:
             return []
         events = []
         if node.replica_of is not None:
             # The new primary hasn't reported its election yet, or doesn't send reports.
-            self._won_epochs[node.number] = epoch
+            self._won_epoch_by_node[node.number] = epoch
             events = self._on_became_primary(t, node, {"reason": "ELECTED"})
         node.epoch = epoch
         slots = SlotSet.of_text(str(fields["slots"]))
@@ -405,25 +426,31 @@ class EventLog:
     def record_plan(self, t: float, plan: ClusterPlanReply) -> list[Event]:
         """Record the plan reported by a node, ignoring unchanged and outdated plans."""
         old = self.plan or plan
-        if plan == self.plan or (plan.cluster_id == old.cluster_id and plan.version < old.version):
+        if plan == self.plan or (
+            plan.cluster_id == old.cluster_id and plan.shape_version < old.shape_version
+        ):
             return []
         self.plan = plan
-        event = _event(t, "plan", **self._plan_fields(plan), was=old.state)
+        event = _make_event(t, "plan", **self._plan_fields(plan), was=old.state)
         if plan.shards is None or (plan.shards, plan.replicas) == (old.shards, old.replicas):
             return [event]
-        return [_event(t, "shape", shards=plan.shards, replicas=plan.replicas), event]
+        return [_make_event(t, "shape", shards=plan.shards, replicas=plan.replicas), event]
 
     def _plan_fields(self, plan: ClusterPlanReply) -> Event:
-        spares = [self._numbers[each] for each in plan.spare_ids if each in self._numbers]
+        spares = [
+            self._node_number_by_id[each]
+            for each in plan.spare_ids
+            if each in self._node_number_by_id
+        ]
         texts = {
             "reason": _reword_node_names(plan.reason),
             "warnings": [*map(_reword_node_names, plan.warnings)],
         }
         return plan.as_json() | texts | {"spares": sorted(spares)}
 
-    def _on_planner_step(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
+    def _on_planner_step(self, t: float, node: KnownNode, fields: ReportFields) -> list[Event]:
         text = _reword_node_names(str(fields["reason"]))
-        return [_event(t, "step", n=node.number, verb=fields["verb"], text=text)]
+        return [_make_event(t, "step", n=node.number, verb=fields["verb"], text=text)]
 
     def record_empty_restart(self, t: float, number: int, node_id: str) -> list[Event]:
         """Record that a node has restarted without its data, under a new ID.
@@ -431,39 +458,39 @@ class EventLog:
         The node number keeps referring to the old node until that node has no slots left.
         """
         node = self._nodes[number]
-        node.replacement_id, node.replacement_role = node_id, None
-        return [_event(t, "empty", n=number), *self._activate_due_replacements(t)]
+        node.replacement_id, node.replacement_replica_report = node_id, None
+        return [_make_event(t, "empty", n=number), *self._adopt_due_replacement_ids(t)]
 
-    def _handle_report_from_replacement(
-        self, t: float, node_id: str, kind: str, fields: Fields
+    def _handle_wiped_node_report(
+        self, t: float, node_id: str, kind: str, fields: ReportFields
     ) -> list[Event]:
         node = next((each for each in self._nodes.values() if each.replacement_id == node_id), None)
         if node is None:
             return []
         if kind == "BecamePrimary":
-            return self._activate_replacement(t, node) + self._on_became_primary(
+            return self._adopt_replacement_id(t, node) + self._on_became_primary(
                 t, self._nodes[node.number], fields
             )
         if kind == "BecameReplica":
-            node.replacement_role = fields
+            node.replacement_replica_report = fields
         return self._on_planner_step(t, node, fields) if kind == "StepTaken" else []
 
-    def _activate_due_replacements(self, t: float) -> list[Event]:
+    def _adopt_due_replacement_ids(self, t: float) -> list[Event]:
         due = [node for node in self._nodes.values() if node.replacement_id and not node.slots]
-        return [event for node in due for event in self._activate_replacement(t, node)]
+        return [event for node in due for event in self._adopt_replacement_id(t, node)]
 
-    def _activate_replacement(self, t: float, node: KnownNode) -> list[Event]:
+    def _adopt_replacement_id(self, t: float, node: KnownNode) -> list[Event]:
         """Reassign a node's number to the new node that replaced it."""
         assert node.replacement_id is not None
-        del self._numbers[node.node_id]
-        self._numbers[node.replacement_id] = node.number
+        del self._node_number_by_id[node.node_id]
+        self._node_number_by_id[node.replacement_id] = node.number
         new = KnownNode(node.number, node.replacement_id, node.address, None, node.slots, node.zone)
         self._nodes[node.number] = new
-        events = [_event(t, "renewed", n=node.number, id=new.node_id)]
+        events = [_make_event(t, "renewed", n=node.number, id=new.node_id)]
         return (
             events
-            if node.replacement_role is None
-            else events + self._on_became_replica(t, new, node.replacement_role)
+            if node.replacement_replica_report is None
+            else events + self._on_became_replica(t, new, node.replacement_replica_report)
         )
 
     # --- polled state -----------------------------------------------------------------------------
@@ -491,7 +518,7 @@ class EventLog:
         return events
 
 
-def _event(t: float, what: str, **fields: object) -> Event:
+def _make_event(t: float, what: str, **fields: object) -> Event:
     return {"t": round(t, 1), "what": what, **fields}
 
 
@@ -504,11 +531,11 @@ def _slots_event(
     t: float, source: KnownNode | None, target: KnownNode, slots: SlotSet, why: str
 ) -> Event:
     fields = {"from": None if source is None else source.number, "to": target.number}
-    return _event(t, "slots", **fields, ranges=list(map(list, slots.ranges())), why=why)
+    return _make_event(t, "slots", **fields, ranges=list(map(list, slots.ranges())), why=why)
 
 
 #: Handlers for the gossip core events that affect the event stream.
-_HANDLERS: Final = {
+_REPORT_HANDLERS: Final = {
     "NodeRefuses": EventLog._on_connection_refused,
     "NodeSuspected": EventLog._on_node_suspected,
     "NodeRecovered": EventLog._on_node_recovered,

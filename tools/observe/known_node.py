@@ -20,23 +20,23 @@ class KnownNode:
     #: The node that replaced this one in a failover. Reset to None once this node has noticed.
     successor: int | None = None
     epoch: int = 0
-    fault: str | None = None
+    injected_fault: str | None = None
     silent_since: float | None = None
     suspected_by: set[int] = Factory(set)
     #: Whether the next suspicion that this node reports was caused by a refused connection.
-    was_refused: bool = False
+    next_suspicion_is_refusal: bool = False
     is_failed: bool = False
     #: The node that first reported the failure. It isn't necessarily in `suspected_by`.
-    failed_by: int | None = None
+    first_failure_reporter: int | None = None
     is_syncing: bool = False
-    has_stepped_down: bool = False
-    is_stuck: bool = False
+    has_stopped_in_minority: bool = False
+    has_no_failure_quorum: bool = False
     has_reported_lost_writes: bool = False
     #: The ID of the empty node that restarted under this node's name, and the fields of its last
     #: BecameReplica report.
     replacement_id: str | None = None
-    replacement_role: Mapping[str, str | int | None] | None = None
+    replacement_replica_report: Mapping[str, str | int | None] | None = None
 
     @property
     def is_responsive(self) -> bool:
-        return self.fault in (None, "slow")
+        return self.injected_fault in (None, "slow")

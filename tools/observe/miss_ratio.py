@@ -16,10 +16,10 @@ class MissRatioCurve:
     memory_bytes: int
     #: The miss ratio that LRU would have at the current memory size.
     lru_miss_ratio: float
-    reads: int
+    read_count: int
 
     @property
-    def now(self) -> float:
+    def current_miss_ratio(self) -> float:
         """The miss ratio at the current memory size."""
         return dict(self.points)[1]
 
@@ -52,7 +52,7 @@ def parse_curve(info: Mapping[str, str]) -> MissRatioCurve | None:
     except (KeyError, ValueError):
         return None
     is_sane = all(0 < multiple < math.inf and 0 <= ratio <= 1 for multiple, ratio in points)
-    return curve if is_sane and 1 in dict(points) and curve.reads > 0 else None
+    return curve if is_sane and 1 in dict(points) and curve.read_count > 0 else None
 
 
 def combine_curves(curves: Iterable[MissRatioCurve]) -> MissRatioCurve | None:
@@ -60,11 +60,11 @@ def combine_curves(curves: Iterable[MissRatioCurve]) -> MissRatioCurve | None:
     curves = list(curves)
     if not curves:
         return None
-    reads = sum(each.reads for each in curves)
+    reads = sum(each.read_count for each in curves)
     shared = set.intersection(*({multiple for multiple, _ in each.points} for each in curves))
     points = [
-        (multiple, sum(dict(each.points)[multiple] * each.reads for each in curves) / reads)
+        (multiple, sum(dict(each.points)[multiple] * each.read_count for each in curves) / reads)
         for multiple in sorted(shared)
     ]
-    lru = sum(each.lru_miss_ratio * each.reads for each in curves) / reads
+    lru = sum(each.lru_miss_ratio * each.read_count for each in curves) / reads
     return MissRatioCurve(points, sum(each.memory_bytes for each in curves), lru, reads)

@@ -20,13 +20,13 @@ class ClusterPlanReply:
     spare_ids: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     #: The names of the nodes that aren't safe to remove, or None if that can't be determined yet.
-    needed_names: tuple[str, ...] | None = None
+    unremovable_node_names: tuple[str, ...] | None = None
     #: None until the node has joined a cluster.
     cluster_id: str | None = None
     #: The version of the shape.
-    version: int = 0
+    shape_version: int = 0
     awaits_restore: bool = False
-    retired_names: tuple[str, ...] = ()
+    retired_node_names: tuple[str, ...] = ()
 
     @property
     def is_pending(self) -> bool:

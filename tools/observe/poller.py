@@ -13,16 +13,18 @@ from ...slots.address import Address
 class Poller:
     """Keeps one idle connection per node. Safe to use from concurrent tasks."""
 
-    def __init__(self, timeout_s: float, *, hides_restarts: bool = True) -> None:
-        """If `hides_restarts` is false, a connection closed by the node counts as a failed poll."""
+    def __init__(self, timeout_s: float, *, reconnects_silently: bool = True) -> None:
+        """If `reconnects_silently` is false, a connection closed by the node counts as a failed
+        poll.
+        """
         self._timeout_s = timeout_s
-        self._hides_restarts = hides_restarts
+        self._reconnects_silently = reconnects_silently
         self._links: dict[Address, Link] = {}
 
     async def poll(self, address: Address, commands: Sequence[Command]) -> list[Reply]:
         """Return a node's replies, including errors, or an empty list on timeout or failure."""
         link = self._links.pop(address, None)
-        if link is not None and self._hides_restarts and not link.is_open:
+        if link is not None and self._reconnects_silently and not link.is_open:
             link.close()
             link = None
         replies: list[Reply] = []
@@ -31,7 +33,7 @@ class Poller:
                 trio.move_on_after(self._timeout_s),
                 contextlib.suppress(OSError, trio.BrokenResourceError),
             ):
-                link = link or await Link.to(*address)
+                link = link or await Link.connect(*address)
                 replies = await link.call(commands)
         finally:
             if replies and link is not None and address not in self._links:

@@ -110,9 +110,9 @@ class ReportSocket:
         self.socket = socket.create_server((_HOST, 0), backlog=1000)
         self._secret = secrets.token_hex(16)
         #: What a `Reporter` needs to connect: the port and the secret.
-        self.address = f"{self.socket.getsockname()[1]} {self._secret}"
+        self.port_and_secret = f"{self.socket.getsockname()[1]} {self._secret}"
 
-    def reader(self) -> ReportReader:
+    def new_reader(self) -> ReportReader:
         """Return the parser for a connection that was just accepted."""
         return ReportReader(self._secret)
 

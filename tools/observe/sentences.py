@@ -58,7 +58,7 @@ def _describe_plan(event: Event) -> str:
     return f"the cluster is healthy: {format_shape(event)}" if is_reached else ""
 
 
-def _template(text: str) -> Callable[[Event], str]:
+def _template_formatter(text: str) -> Callable[[Event], str]:
     return lambda event: text.format_map(event)
 
 
@@ -70,31 +70,35 @@ def _describe_suspicion(event: Event) -> str:
 
 _FORMATTERS: Final[Mapping[str, Callable[[Event], str]]] = {
     "fault": lambda event: _FAULT_TEMPLATES[str(event["fault"])].format_map(event),
-    "healed": _template("node {n} is back"),
-    "joined": _template("node {n} has joined at {addr}"),
-    "moving": _template("{total} slots are about to move from node {from} to node {to}"),
-    "ordered": _template("node {n} was asked to take over"),
-    "scripted": _template("the next {times} replies for the key {key} will be {reply}"),
-    "trouble": _template("{text}"),
-    "ready": _template("node {n} is in sync again"),
+    "healed": _template_formatter("node {n} is back"),
+    "joined": _template_formatter("node {n} has joined at {addr}"),
+    "moving": _template_formatter("{total} slots are about to move from node {from} to node {to}"),
+    "ordered": _template_formatter("node {n} was asked to take over"),
+    "scripted": _template_formatter("the next {times} replies for the key {key} will be {reply}"),
+    "trouble": _template_formatter("{text}"),
+    "ready": _template_formatter("node {n} is in sync again"),
     "suspected": _describe_suspicion,
-    "stuck": _template("node {n} cannot be replaced: only {voters} of {of} primaries can vote"),
-    "failed": _template("a majority agrees that node {n} has failed"),
-    "orphaned": _template("node {n} has no replica that could take over: {slots} slots are lost"),
-    "cleared": _template("no node suspects node {n} anymore"),
-    "stepped": _template("node {n} rejects requests because it cannot reach a majority"),
-    "asks": _template("node {n} asks for votes to replace node {place}"),
-    "vote": _template("node {by} votes for node {to} ({count} of {needed})"),
-    "refused": _template("node {by} does not vote for node {to}"),
+    "stuck": _template_formatter(
+        "node {n} cannot be replaced: only {voters} of {of} primaries can vote"
+    ),
+    "failed": _template_formatter("a majority agrees that node {n} has failed"),
+    "orphaned": _template_formatter(
+        "node {n} has no replica that could take over: {slots} slots are lost"
+    ),
+    "cleared": _template_formatter("no node suspects node {n} anymore"),
+    "stepped": _template_formatter("node {n} rejects requests because it cannot reach a majority"),
+    "asks": _template_formatter("node {n} asks for votes to replace node {place}"),
+    "vote": _template_formatter("node {by} votes for node {to} ({count} of {needed})"),
+    "refused": _template_formatter("node {by} does not vote for node {to}"),
     "elected": _describe_election,
     "slots": _describe_slot_move,
     "role": _describe_role_change,
     "lost": _describe_lost_writes,
-    "empty": _template("node {n} restarted with the same name, but with no data"),
-    "step": _template("{text}"),
+    "empty": _template_formatter("node {n} restarted with the same name, but with no data"),
+    "step": _template_formatter("{text}"),
     "shape": lambda event: f"the target size is now {format_shape(event)}",
     "plan": _describe_plan,
-    "left": _template("node {n} was a spare, and has been stopped"),
+    "left": _template_formatter("node {n} was a spare, and has been stopped"),
 }
 
 

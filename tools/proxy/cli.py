@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from ...node.client.topology import Topology
-from ...node.runtime.clients.idle import IdleClock
+from ...node.runtime.clients.idle import ServeWhileIdleClock
 from ...node.runtime.clients.listeners import CannotListenError
 from ...node.runtime.system.crashes import exit_on_out_of_memory
 from ...slots.address import Address
@@ -67,8 +67,8 @@ def main(arguments: Sequence[str]) -> int:
         seeds = [parse_address(arg) for arg in options.address] or [seed_address([])]
         if not 0 <= options.port < 65_536:
             raise UsageError(f"{options.port} is not a valid port")
-        one_slot = None if options.one_slot is None else _parse_one_slot(options.one_slot)
-        return _serve(options.port, seeds, access.for_seed(seeds[0]), one_slot)
+        one_slot = None if options.one_slot is None else _parse_one_slot_option(options.one_slot)
+        return _serve(options.port, seeds, access.with_seed_tls_hostname(seeds[0]), one_slot)
     except UsageError as problem:
         print(f"clustrio proxy: {problem}", file=sys.stderr)
         return 2
@@ -80,7 +80,7 @@ def main(arguments: Sequence[str]) -> int:
         return 1
 
 
-def _parse_one_slot(name: str) -> OneSlotRewriter:
+def _parse_one_slot_option(name: str) -> OneSlotRewriter:
     if not re.fullmatch(r"[\w.:-]+", name, re.ASCII):
         raise UsageError("the --one-slot name may only contain letters, digits and _.:-")
     return OneSlotRewriter(name)
@@ -100,7 +100,7 @@ def _serve(
         print(f"Listening on {host}:{port}, acting as a standalone server. Press Ctrl-C to stop.")
         sys.stdout.flush()
         with exit_on_out_of_memory(server.log):
-            return trio.run(server.run, clock=IdleClock(server.plane))
+            return trio.run(server.run, clock=ServeWhileIdleClock(server.plane))
 
 
 def _load_slot_map(topology: Topology, seeds: Sequence[Address], access: ConnectionOptions) -> int:
@@ -113,11 +113,11 @@ def _load_slot_map(topology: Topology, seeds: Sequence[Address], access: Connect
         with closing(Connection(seed, access)) as node:
             try:
                 topology.update_from_cluster_slots(node.call("CLUSTER", "SLOTS"), seed.host)
-                (databases,) = node.replies([["CONFIG", "GET", "cluster-databases"]])
+                (databases,) = node.call_pipeline([["CONFIG", "GET", "cluster-databases"]])
             except AdminError as failure:
                 problems.append(f"{failure.text}\n  -> {failure.hint}")
                 continue
-        primaries = [topology.owner(slot) for slot in topology.primaries]
+        primaries = [topology.owner(slot) for slot in topology.first_slot_per_primary]
         if not primaries:
             problems.append(
                 f"{seed} reports no assigned slots\n"

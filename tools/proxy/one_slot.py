@@ -26,17 +26,17 @@ from ...slots.randomness import RandomGenerator
 from .script_source import POP_COMMANDS, wrap_script
 
 _SORT_COMMANDS: Final = ("sort", "sort_ro")
-#: The path of indexes that leads to the keys in each command's reply. `_EVERY_ELEMENT` matches
-#: every element.
-_EVERY_ELEMENT: Final = -1
+#: The path of indexes that leads to the keys in each command's reply. `_EVERY_ELEMENT_INDEX`
+#: matches every element.
+_EVERY_ELEMENT_INDEX: Final = -1
 _KEY_PATHS_IN_REPLY: Final[dict[str, tuple[int, ...]]] = {
-    "keys": (_EVERY_ELEMENT,),
-    "scan": (1, _EVERY_ELEMENT),
+    "keys": (_EVERY_ELEMENT_INDEX,),
+    "scan": (1, _EVERY_ELEMENT_INDEX),
     **dict.fromkeys(POP_COMMANDS, (0,)),
-    **dict.fromkeys(("xread", "xreadgroup"), (_EVERY_ELEMENT, 0)),
+    **dict.fromkeys(("xread", "xreadgroup"), (_EVERY_ELEMENT_INDEX, 0)),
 }
 #: The size limit of the script cache. Clients must resend scripts that were evicted.
-_SCRIPTS_MAX_BYTES: Final = 16 << 20
+_SCRIPT_CACHE_BYTES_MAX: Final = 16 << 20
 _SCRIPT_OVERHEAD_BYTES: Final = 300
 #: A digest that matches no script, to make the node reply with NOSCRIPT.
 _UNKNOWN_SCRIPT_SHA: Final = b"0" * 40
@@ -59,7 +59,7 @@ class OneSlotRewriter:
         self.slot: Final = key_slot(self.tag)
         #: Script sources, keyed by the digest of the original, unwrapped script.
         self._scripts: OrderedDict[bytes, bytes] = OrderedDict()
-        self._scripts_bytes = 0
+        self._script_cache_bytes = 0
         self._special_handlers: Final[dict[str, Callable[[Args, RandomGenerator], RequestPlan]]] = {
             "dbsize": self._handle_dbsize,
             "flushall": self._handle_flush,
@@ -83,7 +83,9 @@ class OneSlotRewriter:
         if special is not None:
             return special(args, rng)
         spec = command.spec
-        return self._send(self._add_tag(spec, args), lambda reply: self._remove_tag(spec, reply))
+        return self._plan_one_command(
+            self._add_tag(spec, args), lambda reply: self._remove_tag(spec, reply)
+        )
 
     def split_transaction(
         self, requests: Sequence[tuple[Command, Args]], watched: Sequence[bytes]
@@ -98,12 +100,14 @@ class OneSlotRewriter:
             replies = zip(requests, split_raw_elements(reply), strict=True)
             return array([self._remove_tag(command.spec, each) for (command, _), each in replies])
 
-        return self._send_all(part.commands, untag)
+        return self._plan_commands(part.commands, untag)
 
-    def _send(self, args: Args, merge: Callable[[bytes], bytes | RequestPlan]) -> RequestPlan:
-        return self._send_all([args], merge)
+    def _plan_one_command(
+        self, args: Args, merge: Callable[[bytes], bytes | RequestPlan]
+    ) -> RequestPlan:
+        return self._plan_commands([args], merge)
 
-    def _send_all(
+    def _plan_commands(
         self, commands: Sequence[Args], merge: Callable[[bytes], bytes | RequestPlan]
     ) -> RequestPlan:
         def merge_or_fail(replies: list[bytes]) -> bytes | RequestPlan:
@@ -119,7 +123,7 @@ class OneSlotRewriter:
         """Return a request with the hash tag added to its keys."""
         rewritten = [*args]
         try:
-            positions = [position for position, _ in key_positions(spec.keys, args)]
+            positions = [position for position, _ in key_positions(spec.key_specs, args)]
         except InvalidKeySpecError:
             return rewritten  # Let the node report the error.
         name = spec.full_name
@@ -167,7 +171,9 @@ class OneSlotRewriter:
             chosen, rest = range(0, len(found), 2), []
         else:
             chosen = (
-                range(len(found)) if position == _EVERY_ELEMENT else range(position, position + 1)
+                range(len(found))
+                if position == _EVERY_ELEMENT_INDEX
+                else range(position, position + 1)
             )
         for index in chosen:
             found[index] = self._remove_tag_at_path(found[index], (*rest,))
@@ -190,19 +196,19 @@ class OneSlotRewriter:
         """Cache a script for EVALSHA, and return its digest."""
         digest = hashlib.sha1(script, usedforsecurity=False).hexdigest().encode()
         if digest not in self._scripts:
-            self._scripts_bytes += len(script) + _SCRIPT_OVERHEAD_BYTES
+            self._script_cache_bytes += len(script) + _SCRIPT_OVERHEAD_BYTES
         self._scripts[digest] = script
         self._scripts.move_to_end(digest)
-        while self._scripts_bytes > _SCRIPTS_MAX_BYTES:
+        while self._script_cache_bytes > _SCRIPT_CACHE_BYTES_MAX:
             _, oldest = self._scripts.popitem(last=False)
-            self._scripts_bytes -= len(oldest) + _SCRIPT_OVERHEAD_BYTES
+            self._script_cache_bytes -= len(oldest) + _SCRIPT_OVERHEAD_BYTES
         return digest
 
     def _handle_script_load(self, args: Args, rng: RandomGenerator) -> RequestPlan:
         """Handle SCRIPT LOAD, forwarding the script so that the node validates it."""
         script = args[2]
         rewritten = [*args[:2], wrap_script(script, self.tag)]
-        return self._send(rewritten, lambda reply: bulk(self._cache_script(script)))
+        return self._plan_one_command(rewritten, lambda reply: bulk(self._cache_script(script)))
 
     def _handle_script_exists(self, args: Args, rng: RandomGenerator) -> RequestPlan:
         found = [integer(digest.lower() in self._scripts) for digest in args[2:]]
@@ -211,14 +217,16 @@ class OneSlotRewriter:
     def _handle_script_flush(self, args: Args, rng: RandomGenerator) -> RequestPlan:
         """Handle SCRIPT FLUSH locally, because other clients may use the nodes' scripts."""
         self._scripts.clear()
-        self._scripts_bytes = 0
+        self._script_cache_bytes = 0
         return RequestPlan([], lambda replies: OK)
 
     # --- commands that affect all keys ------------------------------------------------------------
 
     def _handle_dbsize(self, args: Args, rng: RandomGenerator) -> RequestPlan:
         """Handle DBSIZE. Untagged keys in the same slot are also counted, but are rare."""
-        return self._send([b"CLUSTER", b"COUNTKEYSINSLOT", b"%d" % self.slot], lambda reply: reply)
+        return self._plan_one_command(
+            [b"CLUSTER", b"COUNTKEYSINSLOT", b"%d" % self.slot], lambda reply: reply
+        )
 
     def _handle_randomkey(self, args: Args, rng: RandomGenerator) -> RequestPlan:
         def pick(reply: bytes) -> bytes | RequestPlan:
@@ -230,15 +238,17 @@ class OneSlotRewriter:
             if keys:
                 return bulk(rng.choice(keys).removeprefix(self.tag))
             # Let the node produce the null reply, in the client's protocol version.
-            return self._send([b"EVAL", b"return false", b"1", self.tag], lambda null: null)
+            return self._plan_one_command(
+                [b"EVAL", b"return false", b"1", self.tag], lambda null: null
+            )
 
-        return self._send(
+        return self._plan_one_command(
             [b"CLUSTER", b"GETKEYSINSLOT", b"%d" % self.slot, _RANDOMKEY_SAMPLE_SIZE], pick
         )
 
     def _handle_flush(self, args: Args, rng: RandomGenerator) -> RequestPlan:
         """Handle FLUSHALL and FLUSHDB by deleting only the keys that have the tag."""
-        return self._send([b"EVAL", _FLUSH_SCRIPT, b"1", self.tag], lambda reply: reply)
+        return self._plan_one_command([b"EVAL", _FLUSH_SCRIPT, b"1", self.tag], lambda reply: reply)
 
 
 def _bulk_contents(reply: bytes) -> bytes:

@@ -24,7 +24,7 @@ from ...node.runtime.system.clock import update_clock
 from ...node.runtime.system.tls import TlsContexts, dial
 from ...slots.address import Address
 
-_SUBSCRIBE_TRAITS: Final = frozenset({Trait.SUBSCRIBES, Trait.SUBSCRIBES_TO_PATTERNS})
+_SUBSCRIBE_COMMAND_TRAITS: Final = frozenset({Trait.SUBSCRIBES, Trait.SUBSCRIBES_TO_PATTERNS})
 _RETRY_DELAY_S: Final = 0.1
 _SUBSCRIBE_TIMEOUT_MS: Final = 10_000
 _SUBSCRIBE_FAILED_ERROR: Final = (
@@ -38,7 +38,7 @@ _CONNECTION_ERRORS: Final = (
 
 def is_subscribe_command(command: Command) -> bool:
     """Return whether a command subscribes to cluster-wide (not sharded) channels."""
-    return not _SUBSCRIBE_TRAITS.isdisjoint(command.traits) and command.key_finder is None
+    return not _SUBSCRIBE_COMMAND_TRAITS.isdisjoint(command.traits) and command.key_finder is None
 
 
 class ChannelListener:
@@ -62,17 +62,17 @@ class ChannelListener:
         self._pubsub = plane.machine.parts[PubSub]
         self._topology = topology
         self._get_tls_contexts = contexts
-        self._login = login
+        self._auth_args = login
         self._translate_message = translate_message
         #: Subscribe requests that are waiting for the proxy's own subscription, by client.
-        self._waiting: dict[Session, list[bytes]] = {}
+        self._waiting_subscribe_requests: dict[Session, list[bytes]] = {}
         self._is_running = False
         #: Whether the proxy's own subscription is active, so that clients can subscribe.
         self.is_subscribed = False
 
     def park_until_subscribed(self, session: Session, args: list[bytes]) -> bool:
         """Park a client until it can subscribe, and return whether `run` must be started."""
-        self._waiting[session] = args
+        self._waiting_subscribe_requests[session] = args
         clock = self._machine.clock
         release = partial(self._remove_waiting, session)
         wait = Wait(
@@ -86,16 +86,20 @@ class ChannelListener:
         return not was_running
 
     def _remove_waiting(self, session: Session) -> None:
-        self._waiting.pop(session, None)
+        self._waiting_subscribe_requests.pop(session, None)
 
     @property
-    def _is_needed(self) -> bool:
+    def _has_interested_clients(self) -> bool:
         pubsub = self._pubsub
-        return bool(self._waiting or pubsub.channels.listeners or pubsub.patterns.listeners)
+        return bool(
+            self._waiting_subscribe_requests
+            or pubsub.channels.subscribers_by_name
+            or pubsub.patterns.subscribers_by_name
+        )
 
     async def run(self) -> None:
         """Stay subscribed for as long as any client is subscribed or waiting."""
-        while self._is_needed:
+        while self._has_interested_clients:
             address = self._topology.owner(None)
             with (
                 BugContainment(self._machine.log, self._disconnect_waiting),
@@ -110,39 +114,39 @@ class ChannelListener:
         self._is_running = self.is_subscribed = False
 
     def _disconnect_waiting(self) -> None:
-        for session in self._waiting:
+        for session in self._waiting_subscribe_requests:
             session.close(after_reply=False)
 
     def _disconnect_subscribers(self) -> None:
         for session in [*self._machine.clients.sessions.values()]:
             if Subscriptions in session.features:
                 session.close(after_reply=False)
-        self._plane.flush_awake()
+        self._plane.flush_woken_clients()
 
     async def _listen(self, address: Address) -> None:
         channel = Channel()
-        _, hello = channel.send(["HELLO", 3, *self._login])
+        _, hello = channel.encode_pipeline(["HELLO", 3, *self._auth_args])
         async with await dial(*address, self._get_tls_contexts()) as stream:
             await stream.send_all(hello + encode(["PSUBSCRIBE", "*"]))
-            while self._is_needed:
+            while self._has_interested_clients:
                 data = await stream.receive_some()
                 if not data:
                     raise trio.BrokenResourceError("the node closed the connection")
                 update_clock(self._machine.clock)
                 for event in channel.receive(bytes(data)):
                     if isinstance(event, Push):
-                        self._take(event)
-                self._plane.flush_awake()
+                        self._handle_push(event)
+                self._plane.flush_woken_clients()
 
-    def _take(self, push: Push) -> None:
+    def _handle_push(self, push: Push) -> None:
         match push.parts:
             case [b"pmessage", _, bytes(name), bytes(message)]:
                 translated = self._translate_message(name, message)
                 if translated is not None:
-                    self._pubsub.deliver(*translated, False)
+                    self._pubsub.deliver_from_cluster(*translated, False)
             case [b"psubscribe", *_]:
                 self.is_subscribed = True
-                for session, args in [*self._waiting.items()]:
+                for session, args in [*self._waiting_subscribe_requests.items()]:
                     session.backlog.insert(0, args)
                     self._machine.clients.unpark(session, b"")
             case _:

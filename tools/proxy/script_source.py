@@ -111,7 +111,7 @@ POP_COMMANDS: Final = (
     *("lmpop", "blmpop", "zmpop", "bzmpop"),
 )
 #: These commands would affect untagged keys. Scripts get the same "not allowed" error as for MULTI.
-_REJECTED_COMMANDS: Final = ("dbsize", "flushall", "flushdb", "randomkey")
+_COMMANDS_DENIED_TO_SCRIPTS: Final = ("dbsize", "flushall", "flushdb", "randomkey")
 _DEFAULT_KEY_LAYOUT: Final = "r1:1:1"
 #: Layouts for commands whose keys the command table doesn't fully describe.
 _SPECIAL_KEY_LAYOUTS: Final = {
@@ -133,7 +133,7 @@ def _encode_key_spec(spec: KeySpec) -> str:
     * `s`: the keys after STREAMS, searching from the given position.
     * `o`: the values of options that take a key, searching from the given position.
     """
-    match spec.begin, spec.find:
+    match spec.start_offset, spec.find:
         case BeginIndex(first), FindRange(last, step, 0):
             return f"r{first}:{last if last < 0 else first + last}:{step}"
         case BeginIndex(first), FindKeyNumber(number, key, step):
@@ -152,7 +152,9 @@ def _key_layouts() -> Iterator[tuple[str, str]]:
         if name in _SPECIAL_KEY_LAYOUTS:
             yield name, _SPECIAL_KEY_LAYOUTS[name]
             continue
-        keys = next((each.keys for each in spec.subcommands.values() if each.keys), spec.keys)
+        keys = next(
+            (each.key_specs for each in spec.subcommands.values() if each.key_specs), spec.key_specs
+        )
         yield name, ",".join(map(_encode_key_spec, keys))
 
 
@@ -169,7 +171,7 @@ def _preamble(tag: bytes) -> bytes:
     return (
         source.replace("$LAYOUT", layout)
         .replace("$POPPING", _join_with_spaces(POP_COMMANDS))
-        .replace("$REFUSED", _join_with_spaces(_REJECTED_COMMANDS))
+        .replace("$REFUSED", _join_with_spaces(_COMMANDS_DENIED_TO_SCRIPTS))
         .replace("$TAG", tag.decode())
         .encode()
     )

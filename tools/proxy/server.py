@@ -12,7 +12,7 @@ from typing import Final
 from ...node.client.topology import Topology
 from ...node.config import Config
 from ...node.config.syntax import quote_arg
-from ...node.dispatch.checks import Check, Forward
+from ...node.dispatch.checks import Check, ForwardFunction
 from ...node.dispatch.registry import Command, CommandSpec, Flag, Trait
 from ...node.dispatch.session import Session
 from ...node.errors import REQUEST_SPANS_ALL_NODES, CommandError
@@ -32,10 +32,10 @@ _HOST: Final = "127.0.0.1"
 _DEFAULT_USER: Final = "default"
 #: Command groups whose keyless commands run locally. The `cluster` commands then report that
 #: cluster mode is disabled, so clients treat the proxy as a standalone server.
-_LOCAL_GROUPS: Final = frozenset({"connection", "transactions", "cluster"})
+_LOCAL_COMMAND_GROUPS: Final = frozenset({"connection", "transactions", "cluster"})
 _PUBLISH_COMMANDS: Final = frozenset({"publish", "spublish"})
 #: Commands that change the state of a connection to one particular node.
-_NODE_BOUND_COMMANDS: Final = frozenset({"client|tracking"})
+_DIRECT_CONNECTION_COMMANDS: Final = frozenset({"client|tracking"})
 
 
 def is_local_command(spec: CommandSpec) -> bool:
@@ -43,14 +43,14 @@ def is_local_command(spec: CommandSpec) -> bool:
     if spec.group == "pubsub":
         return spec.full_name not in _PUBLISH_COMMANDS
     changes_data = spec.flags & Flag.WRITE
-    return spec.group in _LOCAL_GROUPS and not (spec.keys or changes_data)
+    return spec.group in _LOCAL_COMMAND_GROUPS and not (spec.key_specs or changes_data)
 
 
 def needs_direct_connection(spec: CommandSpec) -> bool:
     """Return whether a command requires a direct connection to a node."""
     return (
-        spec.full_name in _NODE_BOUND_COMMANDS
-        or {Trait.SHARD_CHANNELS, Trait.SUBSCRIBES} <= spec.traits
+        spec.full_name in _DIRECT_CONNECTION_COMMANDS
+        or {Trait.KEYS_ONLY_FOR_ROUTING, Trait.SUBSCRIBES} <= spec.traits
         or (Flag.ADMIN in spec.flags and not is_local_command(spec))
     )
 
@@ -76,12 +76,12 @@ def make_routing_check(topology: Topology, listener: ChannelListener) -> Check:
     return check
 
 
-def make_forward_handler(forwarder: Forwarder, listener: ChannelListener) -> Forward:
+def make_forward_handler(forwarder: Forwarder, listener: ChannelListener) -> ForwardFunction:
     """Return the handler for requests that the proxy can't run locally."""
 
     def take(session: Session, command: Command, args: list[bytes]) -> bool:
         if not is_subscribe_command(command):
-            return forwarder.take(session, command, args)
+            return forwarder.try_forward(session, command, args)
         if listener.park_until_subscribed(session, args):
             forwarder.tasks.start(session, listener.run)
         return True
@@ -120,10 +120,10 @@ def open_proxy(
         server.plane, topology, contexts, None, one_slot or splitting
     )
     machine = server.machine
-    machine.gate.set_route(make_routing_check(topology, listener), None)
-    machine.gate.set_forward(make_forward_handler(forwarder, listener))
+    machine.gate.set_routing_check(make_routing_check(topology, listener), None)
+    machine.gate.set_forwarder(make_forward_handler(forwarder, listener))
     # Disable the fast path, which would run keyless commands locally.
-    machine.gate.set_required("proxy", True)
+    machine.gate.set_required_for_all("proxy", True)
     if access.password:
         _require_credentials(server, user, access.password)
     server.listeners += open_tcp_listeners(config, port, log)

@@ -14,9 +14,9 @@ from .settings import (
     USED_CLUSTER_KEY,
     FactoryArguments,
     get_bool_setting,
+    get_int_setting,
     get_setting,
     new_cluster,
-    number,
 )
 from .stash import CLUSTERS_KEY, RESET_CLUSTERS_KEY, TIMELINES_KEY
 
@@ -110,7 +110,7 @@ def redis_cluster_noproc(
         config = request.config
         return ExternalCluster(
             host or get_setting(config, "host"),
-            number(config, "noproc_port") if port is None else port,
+            get_int_setting(config, "noproc_port") if port is None else port,
         )
 
     return external_fixture

@@ -108,7 +108,7 @@ def pytest_runtest_makereport(
     if report.when == "call" and report.failed and call.excinfo is not None:
         for timeline in item.config.stash.get(TIMELINES_KEY, []):
             if _uses_cluster(item, timeline.cluster):
-                report.sections.append(timeline.section(item, call.excinfo))
+                report.sections.append(timeline.report_section(item, call.excinfo))
     return report
 
 

@@ -10,7 +10,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Final
 
-_PACKAGES: Final = tuple(
+_NO_REWRITE_PACKAGE_PREFIXES: Final = tuple(
     f"clustrio.{name}." for name in ("extension", "gossip", "node", "slots", "tools")
 )
 _SKIPPED_FINDER_MODULES: Final = (__name__, "_pytest.assertion.rewrite")
@@ -23,7 +23,7 @@ class NoRewriteFinder:
         self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         """Return the spec of a Clustrio module, or None to defer to the other finders."""
-        if not f"{name}.".startswith(_PACKAGES):
+        if not f"{name}.".startswith(_NO_REWRITE_PACKAGE_PREFIXES):
             return None
         others = (
             each for each in sys.meta_path if type(each).__module__ not in _SKIPPED_FINDER_MODULES

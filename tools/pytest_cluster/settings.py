@@ -13,7 +13,7 @@ from attrs import frozen
 if TYPE_CHECKING:
     from ..local.cluster import LocalCluster
 
-_PREFIX: Final = "redis_cluster_"
+_SETTING_NAME_PREFIX: Final = "redis_cluster_"
 #: Name, default and help text.
 SETTINGS: Final = (
     ("primaries", "3", "number of primaries"),
@@ -46,10 +46,10 @@ _BOOLEAN_VALUES: Final = {
 def add_settings(parser: pytest.Parser) -> None:
     group = parser.getgroup("clustrio", "Redis cluster fixtures")
     for name, default, text in SETTINGS:
-        option = f"--{_PREFIX}{name}".replace("_", "-")
+        option = f"--{_SETTING_NAME_PREFIX}{name}".replace("_", "-")
         shown = f"{text} [{default}]" if default else text
-        group.addoption(option, dest=_PREFIX + name, default=None, help=shown)
-        parser.addini(_PREFIX + name, text, default=default)
+        group.addoption(option, dest=_SETTING_NAME_PREFIX + name, default=None, help=shown)
+        parser.addini(_SETTING_NAME_PREFIX + name, text, default=default)
 
 
 @frozen
@@ -69,15 +69,15 @@ class FactoryArguments:
 
 def get_setting(config: pytest.Config, name: str) -> str:
     """Return the value of a setting as a string, which is empty if it is unset."""
-    value = config.getoption(_PREFIX + name)
-    return str(config.getini(_PREFIX + name) if value is None else value)
+    value = config.getoption(_SETTING_NAME_PREFIX + name)
+    return str(config.getini(_SETTING_NAME_PREFIX + name) if value is None else value)
 
 
-def number(config: pytest.Config, name: str) -> int:
+def get_int_setting(config: pytest.Config, name: str) -> int:
     """Return a numeric setting, or raise pytest.UsageError if it is invalid."""
     text = get_setting(config, name)
     if not text.isdigit():
-        raise pytest.UsageError(f"{_PREFIX}{name} must be a number, not {text!r}")
+        raise pytest.UsageError(f"{_SETTING_NAME_PREFIX}{name} must be a number, not {text!r}")
     return int(text)
 
 
@@ -85,7 +85,7 @@ def get_bool_setting(config: pytest.Config, name: str) -> bool:
     """Return a boolean setting, or raise pytest.UsageError if it is invalid."""
     text = get_setting(config, name).lower()
     if text not in _BOOLEAN_VALUES:
-        raise pytest.UsageError(f"{_PREFIX}{name} must be yes or no, not {text!r}")
+        raise pytest.UsageError(f"{_SETTING_NAME_PREFIX}{name} must be yes or no, not {text!r}")
     return _BOOLEAN_VALUES[text]
 
 
@@ -95,13 +95,13 @@ def new_cluster(config: pytest.Config, arguments: FactoryArguments) -> "LocalClu
     from ..local.internal_options import InternalOptions
 
     def choose(own: int | None, name: str) -> int:
-        return number(config, name) if own is None else own
+        return get_int_setting(config, name) if own is None else own
 
     seed, port = arguments.seed, arguments.port
     if seed is None and get_setting(config, "seed"):
-        seed = number(config, "seed")
+        seed = get_int_setting(config, "seed")
     if port is None and get_setting(config, "port"):
-        port = number(config, "port")
+        port = get_int_setting(config, "port")
     return LocalCluster(
         choose(arguments.primaries, "primaries"),
         choose(arguments.replicas, "replicas"),
@@ -111,17 +111,21 @@ def new_cluster(config: pytest.Config, arguments: FactoryArguments) -> "LocalClu
         port=port,
         node_timeout_ms=choose(arguments.node_timeout_ms, "node_timeout"),
         seed=seed,
-        options=_directives(config) if arguments.options is None else arguments.options,
-        start_timeout_s=number(config, "start_timeout"),
-        _internal=InternalOptions(reports=True),
+        options=_directives_from_settings(config)
+        if arguments.options is None
+        else arguments.options,
+        start_timeout_s=get_int_setting(config, "start_timeout"),
+        _internal=InternalOptions(reports_gossip_events=True),
     )
 
 
-def _directives(config: pytest.Config) -> dict[str, str]:
+def _directives_from_settings(config: pytest.Config) -> dict[str, str]:
     directives = {}
     for token in shlex.split(get_setting(config, "options")):
         name, equals, value = token.partition("=")
         if not equals:
-            raise pytest.UsageError(f"{_PREFIX}options expects DIRECTIVE=VALUE, not {token!r}")
+            raise pytest.UsageError(
+                f"{_SETTING_NAME_PREFIX}options expects DIRECTIVE=VALUE, not {token!r}"
+            )
         directives[name] = value
     return directives

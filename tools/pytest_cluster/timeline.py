@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     from ..local.cluster import LocalCluster
 
 #: How long reports may take to arrive.
-_REPORT_DELAY_S: Final = 0.05
+_EVENT_ARRIVAL_WAIT_S: Final = 0.05
 _MAX_LINES: Final = 40
-_MAX_REASON_CHARS: Final = 200
+_FAILURE_MESSAGE_CHARS_MAX: Final = 200
 
 
 class Timeline:
@@ -70,7 +70,7 @@ class Timeline:
                     return
                 if key.data is None:
                     node, _ = source.accept()
-                    self._selector.register(node, selectors.EVENT_READ, reports.reader())
+                    self._selector.register(node, selectors.EVENT_READ, reports.new_reader())
                     continue
                 # A killed node may reset its connection, and a stranger doesn't know the secret.
                 with contextlib.suppress(OSError, ValueError):
@@ -82,7 +82,7 @@ class Timeline:
 
     # --- formatting -------------------------------------------------------------------------------
 
-    def section(
+    def report_section(
         self, item: pytest.Item, failure: pytest.ExceptionInfo[BaseException]
     ) -> tuple[str, str]:
         """Return the title and body of the report section for a test that has just failed."""
@@ -90,20 +90,22 @@ class Timeline:
         own = [entry for entry in failure.traceback if Path(entry.path) == item.path]
         statement = " ".join(str((own or failure.traceback)[-1].statement).split())
         first_lines = str(failure.value).strip().splitlines()[:1]
-        reason = ": ".join([type(failure.value).__name__, *first_lines])[:_MAX_REASON_CHARS]
+        reason = ": ".join([type(failure.value).__name__, *first_lines])[
+            :_FAILURE_MESSAGE_CHARS_MAX
+        ]
         seed = self.cluster.seed
         return (
             f"Redis cluster, seed {seed} (repeat with --redis-cluster-seed {seed})",
-            self.text(
+            self.format_events(
                 item.stash[TEST_START_KEY],
                 f"your test failed here: {statement}  ({reason})",
                 failed_s,
             ),
         )
 
-    def text(self, since_s: float, failure: str, failed_s: float) -> str:
+    def format_events(self, since_s: float, failure: str, failed_s: float) -> str:
         """Format the events from the start of a test at `since_s` up to its `failure`."""
-        time.sleep(_REPORT_DELAY_S)
+        time.sleep(_EVENT_ARRIVAL_WAIT_S)
         started_s = max(since_s, self.cluster.reset_at_s)
         known = [*self.cluster.history, *self._gossip_events(), (failed_s, failure)]
         entries = sorted(entry for entry in known if entry[0] >= started_s)

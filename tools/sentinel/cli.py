@@ -71,7 +71,7 @@ def main(args: Sequence[str]) -> int:
         return 2
     path = os.path.abspath(line.config_path)
     try:
-        text = join_config_sources(DiskFiles().read(path), "", line.options)
+        text = join_config_sources(DiskFiles().read(path), "", line.directive_lines)
         if not os.access(path, os.W_OK):
             raise PermissionError(13, "the file must be writable to store the sentinel's state")
         config, state = parse_configuration(text)
@@ -97,9 +97,9 @@ def parse_configuration(text: str) -> tuple[Config, SentinelState]:
         others.append(line)
     config = Config(DiskFiles(), directory=os.getcwd())
     config.is_sentinel = True
-    config.put(Config.port, DEFAULT_PORT)
+    config.set_without_hooks(Config.port, DEFAULT_PORT)
     # Other sentinels must be able to connect.
-    config.put(Config.protected_mode, False)
+    config.set_without_hooks(Config.protected_mode, False)
     config.load("\n".join(others))
     state = SentinelState(my_id=os.urandom(20).hex())
     now = now_ms()

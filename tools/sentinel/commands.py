@@ -5,7 +5,7 @@ from typing import Final
 
 from attrs import fields
 
-from ...node.commands.containers import declare_container_command
+from ...node.commands.container_commands import declare_container_command
 from ...node.config.syntax import decode_lossless, encode_lossless
 from ...node.core.call.call import parse_int_or_raise
 from ...node.dispatch import registry
@@ -112,7 +112,9 @@ def slaves(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
 @since("2.8.4", "O(N) in the number of sentinels")
 def sentinels(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
     """Lists the other sentinels of a primary."""
-    return _encode_instances(session, sentinel, [*primary_from_args(args, sentinel).peers.values()])
+    return _encode_instances(
+        session, sentinel, [*primary_from_args(args, sentinel).peer_sentinels.values()]
+    )
 
 
 @command("SENTINEL MYID", ADMIN_FLAGS)
@@ -127,13 +129,13 @@ def my_id(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
 def check_quorum(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
     """Checks whether a failover would be possible now."""
     primary = primary_from_args(args, sentinel)
-    usable = 1 + sum(peer.down_since is None for peer in primary.peers.values())
+    usable = 1 + sum(peer.sdown_since is None for peer in primary.peer_sentinels.values())
     problems = []
     if usable < primary.quorum:
         problems.append(
             "Not enough available Sentinels to reach the specified quorum for this master"
         )
-    if usable < (len(primary.peers) + 1) // 2 + 1:
+    if usable < (len(primary.peer_sentinels) + 1) // 2 + 1:
         problems.append(
             "Not enough available Sentinels to reach the majority and authorize a failover"
         )
@@ -155,8 +157,13 @@ def info_cache(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes
         if primary is None:
             continue
         instances = [primary, *primary.replicas.values()]
-        ages = [integer(0 if each.info_at is None else now - each.info_at) for each in instances]
-        infos = [encode_bulk(each.info) if each.info else encoder.null for each in instances]
+        ages = [
+            integer(0 if each.info_received_at is None else now - each.info_received_at)
+            for each in instances
+        ]
+        infos = [
+            encode_bulk(each.info_text) if each.info_text else encoder.null for each in instances
+        ]
         reply += [bulk(name), array([array(pair) for pair in zip(ages, infos, strict=True)])]
     return array(reply)
 
@@ -166,18 +173,20 @@ def info_cache(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes
 def pending_scripts(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
     """Lists the scripts that are running or waiting."""
     now, jobs = sentinel.now(), []
-    for job in sentinel.state.scripts:
+    for job in sentinel.state.script_jobs:
         started_at = job.started_at
         is_running = started_at is not None
-        duration_ms = max(0, job.not_before - now) if started_at is None else now - started_at
+        duration_ms = (
+            max(0, job.earliest_start_at - now) if started_at is None else now - started_at
+        )
         jobs.append(
             session.encoder.map_header(5)
             + encode_bulk("argv")
-            + array([encode_bulk(arg) for arg in job.words])
+            + array([encode_bulk(arg) for arg in job.args])
             + b"".join(map(encode_bulk, ("flags", "running" if is_running else "scheduled")))
             + b"".join(map(encode_bulk, ("pid", job.process_id)))
             + b"".join(map(encode_bulk, ("run-time" if is_running else "run-delay", duration_ms)))
-            + b"".join(map(encode_bulk, ("retry-num", job.tries)))
+            + b"".join(map(encode_bulk, ("retry-num", job.attempt_count)))
         )
     return array(jobs)
 
@@ -198,7 +207,7 @@ def info(session: Session, args: list[bytes], info: InfoRegistry, sentinel: Sent
     requested = {decode_lossless(arg).lower() for arg in args[1:]}
     if not requested or requested & {"all", "default", "everything"}:
         requested = {*_INFO_SECTIONS}
-    sections = [info.text([name]) for name in _INFO_SECTIONS[:-1] if name in requested]
+    sections = [info.render([name]) for name in _INFO_SECTIONS[:-1] if name in requested]
     if _INFO_SECTIONS[-1] in requested:
         sections.append("# Sentinel\r\n" + _sentinel_info_section(sentinel.state, sentinel.now()))
     return session.encoder.verbatim(encode_lossless("\r\n".join(sections)))
@@ -211,18 +220,18 @@ def _sentinel_info_section(state: SentinelState, now: int) -> str:
         f"sentinel_masters:{len(state.primaries)}",
         f"sentinel_tilt:{int(since is not None)}",
         f"sentinel_tilt_since_seconds:{-1 if since is None else (now - since) // 1000}",
-        f"sentinel_running_scripts:{running_count(state.scripts)}",
-        f"sentinel_scripts_queue_length:{len(state.scripts)}",
+        f"sentinel_running_scripts:{running_count(state.script_jobs)}",
+        f"sentinel_scripts_queue_length:{len(state.script_jobs)}",
         f"sentinel_simulate_failure_flags:{failure_flags}",
     ]
     for index, primary in enumerate(state.primaries.values()):
-        status = "ok" if primary.down_since is None else "sdown"
+        status = "ok" if primary.sdown_since is None else "sdown"
         status = status if primary.odown_since is None else "odown"
         address = state.announced_address(primary.address)
         lines.append(
             f"master{index}:name={primary.name},status={status},"
             f"address={address.host}:{address.port},"
-            f"slaves={len(primary.replicas)},sentinels={len(primary.peers) + 1}"
+            f"slaves={len(primary.replicas)},sentinels={len(primary.peer_sentinels) + 1}"
         )
     return "".join(f"{line}\r\n" for line in lines)
 
@@ -294,8 +303,8 @@ def monitor(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
         except SettingError as problem:
             raise command_error(f"ERR {problem}") from None
         turn.resolve_host(host)
-        turn.save()
-        turn.emit(LogLevel.WARNING, "+monitor", primary, f"quorum {quorum}")
+        turn.request_config_save()
+        turn.emit_instance_event(LogLevel.WARNING, "+monitor", primary, f"quorum {quorum}")
         turn.mark_for_evaluation(primary)
 
     sentinel.apply_change(watch)
@@ -330,7 +339,7 @@ def reset(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
 @since("2.8.4")
 def flush_config(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
     """Writes the configuration file."""
-    sentinel.apply_change(SentinelTurn.save)
+    sentinel.apply_change(SentinelTurn.request_config_save)
     return OK
 
 

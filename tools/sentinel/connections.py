@@ -30,20 +30,20 @@ class InstanceConnection:
         self._pending_commands: deque[tuple[messages.CommandKind, Instance]] = deque()
         self._reader: Any = hiredis.Reader(replyError=messages.InstanceError)
         self._unsent = b""
-        self._has_unsent = trio.Event()
+        self._unsent_data_event = trio.Event()
         #: Canceled when the core closes the connection. No further events are reported after that.
-        self.scope = trio.CancelScope()
+        self.cancel_scope = trio.CancelScope()
 
-    def send(self, request: messages.Send) -> None:
+    def send(self, request: messages.SendCommand) -> None:
         """Queue a command for sending."""
-        self._pending_commands.append((request.question, request.instance))
-        self._unsent += encode([encode_lossless(arg) for arg in request.words])
-        self._has_unsent.set()
+        self._pending_commands.append((request.command_kind, request.instance))
+        self._unsent += encode([encode_lossless(arg) for arg in request.args])
+        self._unsent_data_event.set()
 
     async def run(self, contexts: TlsContexts | None, source: str | None) -> None:
         """Connect, then send commands and receive replies until the connection is lost."""
         connection_id, host = self._connect_request.connection, self._connect_request.host
-        with self.scope, contextlib.suppress(*_CONNECTION_ERRORS):
+        with self.cancel_scope, contextlib.suppress(*_CONNECTION_ERRORS):
             stream = await dial(host, self._connect_request.port, contexts, source=source)
             try:
                 plain: Any = getattr(stream, "transport_stream", stream)
@@ -55,7 +55,7 @@ class InstanceConnection:
                 await self._send_and_receive(stream)
             finally:
                 await trio.aclose_forcefully(stream)
-        if not self.scope.cancelled_caught:
+        if not self.cancel_scope.cancelled_caught:
             self._report_event(messages.ConnectionClosed(connection_id))
 
     async def _send_and_receive(self, stream: trio.abc.Stream) -> None:
@@ -64,8 +64,8 @@ class InstanceConnection:
             async def send() -> None:
                 with contextlib.suppress(*_CONNECTION_ERRORS):
                     while True:
-                        await self._has_unsent.wait()
-                        self._has_unsent = trio.Event()
+                        await self._unsent_data_event.wait()
+                        self._unsent_data_event = trio.Event()
                         data, self._unsent = self._unsent, b""
                         await stream.send_all(data)
                 nursery.cancel_scope.cancel()

@@ -33,7 +33,7 @@ class Sentinel:
     execute_outputs: Callable[[Outputs], bool]
     #: When each client last asked whether a primary is down. A sentinel only asks if it sees the
     #: primary as down.
-    _down_query_at: dict[int, int] = field(factory=dict)
+    _last_down_query_by_client: dict[int, int] = field(factory=dict)
 
     @property
     def state(self) -> SentinelState:
@@ -78,14 +78,14 @@ class Sentinel:
         )
         if primary is None:
             return False, "*", 0
-        is_down = state.tilt_since is None and primary.down_since is not None
+        is_down = state.tilt_since is None and primary.sdown_since is not None
         recently = turn.now - 3 * state.timings.ask_period
-        self._down_query_at = {
-            each: when for each, when in self._down_query_at.items() if when > recently
+        self._last_down_query_by_client = {
+            each: when for each, when in self._last_down_query_by_client.items() if when > recently
         }
-        has_queried_recently = client in self._down_query_at
+        has_queried_recently = client in self._last_down_query_by_client
         if candidate == "*" or has_queried_recently:
-            self._down_query_at[client] = turn.now
+            self._last_down_query_by_client[client] = turn.now
         if candidate == "*":
             failure.on_is_master_down_request(turn, primary)
             return is_down, "*", 0
@@ -95,4 +95,4 @@ class Sentinel:
             raise_epoch(turn, primary, epoch)
         else:
             vote(turn, primary, epoch, candidate)
-        return is_down, primary.leader or "*", primary.leader_epoch
+        return is_down, primary.voted_leader_id or "*", primary.leader_epoch

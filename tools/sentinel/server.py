@@ -35,12 +35,12 @@ from .sentinel import COMMANDS, Sentinel
 
 EXIT_SIMULATED_CRASH: Final = 99
 #: The regular server commands that sentinels also support.
-_SHARED_COMMANDS: Final = (
+_INHERITED_SERVER_COMMANDS: Final = (
     *("ACL", "AUTH", "CLIENT", "COMMAND", "HELLO", "PING", "QUIT", "RESET", "SHUTDOWN"),
     *("SUBSCRIBE", "UNSUBSCRIBE", "PSUBSCRIBE", "PUNSUBSCRIBE"),
 )
 #: A nonexistent signal number, reported for scripts that could not be started.
-_NOT_STARTED_SIGNAL: Final = 99
+_SCRIPT_NOT_STARTED_SIGNAL: Final = 99
 
 
 def now_ms() -> int:
@@ -51,7 +51,7 @@ def now_ms() -> int:
 def install_sentinel_commands() -> None:
     """Replace this process's command table with the sentinel commands."""
     load_families()
-    shared = {name: declared_commands()[name] for name in _SHARED_COMMANDS}
+    shared = {name: declared_commands()[name] for name in _INHERITED_SERVER_COMMANDS}
     client_subcommands = {**shared["CLIENT"].subcommands}
     del client_subcommands["NO-TOUCH"]  # Sentinels have no keys.
     shared["CLIENT"] = evolve(shared["CLIENT"], subcommands=client_subcommands)
@@ -69,21 +69,21 @@ class SentinelServer(Server):
 
     def __init__(self, state: SentinelState, config: Config, log: RedisLog, path: str) -> None:
         super().__init__(config, log, path)
-        self._file = ServerConfigFile(path)
+        self._config_file = ServerConfigFile(path)
         #: Connections to instances, keyed by the IDs that the core assigns.
         self.instance_connections: dict[int, InstanceConnection] = {}
-        self._scripts: dict[int, trio.Process] = {}
+        self._script_processes: dict[int, trio.Process] = {}
         self._nursery: trio.Nursery | None = None
         self._wakeup = trio.Event()
-        self._unsaved_lines: tuple[str, ...] | None = None
-        self._saved_users: list[str] = []
+        self._unsaved_config_lines: tuple[str, ...] | None = None
+        self._saved_acl_user_lines: list[str] = []
         machine = self.machine
         self._pubsub = machine.parts[PubSub]
         core = SentinelCore(state, random.Random(), now_ms())
         self.sentinel = machine.parts.add(Sentinel(core, now_ms, self.execute_outputs))
-        machine.persistence.connect(_NoDataPersistence())
+        machine.persistence.set_data_files(_NoDataPersistence())
         # Disable the fast path, which would run some commands as a data node does.
-        machine.gate.set_required("sentinel", True)
+        machine.gate.set_required_for_all("sentinel", True)
 
     async def run(self) -> int:
         """Serve until shutdown is requested, and return the process's exit code."""
@@ -91,17 +91,17 @@ class SentinelServer(Server):
             self._nursery = nursery
             nursery.start_soon(self._tick_loop)
             await super().run()
-            for script in self._scripts.values():
+            for script in self._script_processes.values():
                 script.terminate()
             nursery.cancel_scope.cancel()
         return self.exit_code
 
-    async def _load_and_announce(self, task_status: trio.TaskStatus[None]) -> None:
+    async def _load_data_and_announce_ready(self, task_status: trio.TaskStatus[None]) -> None:
         """Announce readiness immediately, because there is no data to load."""
         self._announce_ready()
         task_status.started()
 
-    async def _replicate(self) -> None:
+    async def _run_replica_link(self) -> None:
         """Do nothing, because a sentinel never replicates."""
 
     async def _tick_loop(self) -> None:
@@ -112,13 +112,18 @@ class SentinelServer(Server):
         while True:
             self._wakeup = trio.Event()
             update_clock(self.machine.clock)
-            self.plane.flush_awake()
+            self.plane.flush_woken_clients()
             with trio.move_on_after(max(0, core.next_tick_at - now_ms()) / 1000):
                 await self._wakeup.wait()
             if now_ms() >= core.next_tick_at:
                 self.execute_outputs(core.tick(now_ms()))
-            if accounts.lines() != self._saved_users and self._unsaved_lines is None:
-                self.execute_outputs(core.run_request(SentinelTurn.save, now_ms())[1])
+            if (
+                accounts.user_config_lines() != self._saved_acl_user_lines
+                and self._unsaved_config_lines is None
+            ):
+                self.execute_outputs(
+                    core.run_request(SentinelTurn.request_config_save, now_ms())[1]
+                )
 
     # ---- outputs ---------------------------------------------------------------------------------
 
@@ -137,63 +142,65 @@ class SentinelServer(Server):
     def execute_outputs(self, outputs: messages.Outputs) -> bool:
         """Execute the core's outputs, and return whether all required state was persisted."""
         assert self._nursery is not None
-        is_saved = self._save(outputs.save)
+        is_saved = self._save_config_file(outputs.config_lines_to_save)
         for event in outputs.events:
             self._log_and_publish(event)
-        if outputs.crash:
+        if outputs.must_crash:
             self.log.warning("Sentinel CRASH because of SENTINEL simulate-failure")
             os._exit(EXIT_SIMULATED_CRASH)
-        for number in outputs.close:
+        for number in outputs.connections_to_close:
             if (connection := self.instance_connections.pop(number, None)) is not None:
-                connection.scope.cancel()
-        for request in outputs.connect:
+                connection.cancel_scope.cancel()
+        for request in outputs.connections_to_open:
             connection = self.instance_connections[request.connection] = InstanceConnection(
                 request, self.step
             )
             contexts = self.tls.maybe_replication_contexts()
             self._nursery.start_soon(connection.run, contexts, self.config.bind_source_addr or None)
-        withheld: list[messages.Send] = []
-        for command in outputs.send:
+        withheld: list[messages.SendCommand] = []
+        for command in outputs.commands_to_send:
             if command.requires_saved_state and not is_saved:
                 withheld.append(command)
             elif (connection := self.instance_connections.get(command.connection)) is not None:
                 connection.send(command)
-        for script in outputs.scripts:
+        for script in outputs.scripts_to_run:
             self._nursery.start_soon(self._run_script, script)
-        for job in outputs.kill_scripts:
-            if job in self._scripts:
-                self._scripts[job].kill()
-        for host in outputs.resolve:
-            self._nursery.start_soon(self._resolve, host)
+        for job in outputs.scripts_to_kill:
+            if job in self._script_processes:
+                self._script_processes[job].kill()
+        for host in outputs.hosts_to_resolve:
+            self._nursery.start_soon(self._resolve_hostname, host)
         for command in withheld:
             self.step(
-                messages.ReplyReceived(command.connection, command.question, command.instance, None)
+                messages.ReplyReceived(
+                    command.connection, command.command_kind, command.instance, None
+                )
             )
         self._wakeup.set()
         return is_saved
 
-    def _save(self, lines: tuple[str, ...] | None) -> bool:
+    def _save_config_file(self, lines: tuple[str, ...] | None) -> bool:
         """Write any new or still unsaved state to the configuration file, and return success."""
         if lines is None:
-            lines = self._unsaved_lines
+            lines = self._unsaved_config_lines
         if lines is None:
             return True
-        users = self.machine.accounts.lines()
+        users = self.machine.accounts.user_config_lines()
         try:
-            old_text = self._file.read()
+            old_text = self._config_file.read()
             new_text = self.config.rewrite(old_text, users, lines)
             if new_text != old_text:
-                self._file.replace(new_text)
+                self._config_file.replace(new_text)
         except OSError as failure:
-            if self._unsaved_lines is None:
+            if self._unsaved_config_lines is None:
                 self.log.warning(
                     "WARNING: Sentinel was not able to save the new configuration on disk!!!: "
                     f"{failure.strerror}. This sentinel will not vote or lead a failover "
                     "until the configuration is saved."
                 )
-            self._unsaved_lines = lines
+            self._unsaved_config_lines = lines
             return False
-        self._unsaved_lines, self._saved_users = None, users
+        self._unsaved_config_lines, self._saved_acl_user_lines = None, users
         return True
 
     def _log_and_publish(self, event: messages.Event) -> None:
@@ -201,7 +208,7 @@ class SentinelServer(Server):
         if event.level is not messages.LogLevel.DEBUG:
             self._pubsub.publish(encode_lossless(event.name), encode_lossless(event.text))
 
-    async def _resolve(self, host: str) -> None:
+    async def _resolve_hostname(self, host: str) -> None:
         try:
             found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
         except OSError as failure:
@@ -213,13 +220,13 @@ class SentinelServer(Server):
         # Windows ignores start_new_session, but trio's annotations don't allow it there.
         options: dict[str, Any] = {"stdin": subprocess.DEVNULL, "start_new_session": True}
         try:
-            command = shell.untrusted_command_line(request.words)
+            command = shell.resolve_untrusted_command(request.args)
             process = await trio.lowlevel.open_process(command, **options)
         except OSError:
-            self.step(messages.ScriptEnded(request.job_id, 0, _NOT_STARTED_SIGNAL))
+            self.step(messages.ScriptEnded(request.job_id, 0, _SCRIPT_NOT_STARTED_SIGNAL))
             return
-        self._scripts[request.job_id] = process
+        self._script_processes[request.job_id] = process
         self.step(messages.ScriptStarted(request.job_id, process.pid))
         status = await process.wait()
-        del self._scripts[request.job_id]
+        del self._script_processes[request.job_id]
         self.step(messages.ScriptEnded(request.job_id, max(status, 0), max(-status, 0)))

@@ -72,8 +72,8 @@ def set_(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
     def apply(turn: SentinelTurn) -> None:
         for change, shown_text in changes:
             change(turn)
-            turn.emit(LogLevel.WARNING, "+set", primary, shown_text)
-        turn.save()
+            turn.emit_instance_event(LogLevel.WARNING, "+set", primary, shown_text)
+        turn.request_config_save()
         turn.mark_for_evaluation(primary)
 
     sentinel.apply_change(apply)
@@ -206,6 +206,6 @@ def _apply_config_values(turn: SentinelTurn, chosen: dict[str, str]) -> None:
             setattr(state, attribute, value)
     if chosen.keys() & {"sentinel-user", "sentinel-pass"}:
         for primary in state.primaries.values():
-            for peer in primary.peers.values():
+            for peer in primary.peer_sentinels.values():
                 force_reconnect(turn, peer)
-    turn.save()
+    turn.request_config_save()

@@ -38,7 +38,7 @@ def _instance_fields(
     yield "port", address.port
     yield "runid", instance.run_id
     yield "flags", ",".join(_instance_flags(instance))
-    yield "link-pending-commands", link.pending_commands
+    yield "link-pending-commands", link.pending_command_count
     yield "link-refcount", len(instances_using_link(state, link))
     failover = instance.failover if isinstance(instance, Primary) else None
     if failover is not None:
@@ -46,13 +46,16 @@ def _instance_fields(
     yield "last-ping-sent", 0 if link.ping_pending_since is None else now - link.ping_pending_since
     yield "last-ok-ping-reply", now - link.last_valid_reply_at
     yield "last-ping-reply", now - link.last_reply_at
-    if instance.down_since is not None:
-        yield "s-down-time", now - instance.down_since
+    if instance.sdown_since is not None:
+        yield "s-down-time", now - instance.sdown_since
     if isinstance(instance, Primary) and instance.odown_since is not None:
         yield "o-down-time", now - instance.odown_since
     yield "down-after-milliseconds", instance.down_after
     if isinstance(instance, DataInstance):
-        yield "info-refresh", 0 if instance.info_at is None else now - instance.info_at
+        yield (
+            "info-refresh",
+            0 if instance.info_received_at is None else now - instance.info_received_at,
+        )
         yield "role-reported", instance.reported_role
         yield "role-reported-time", now - instance.reported_role_at
     if isinstance(instance, Primary):
@@ -61,14 +64,14 @@ def _instance_fields(
         yield from _fields_of_replica(instance)
     elif isinstance(instance, PeerSentinel):
         yield "last-hello-message", now - instance.hello_received_at
-        yield "voted-leader", instance.vote or "?"
+        yield "voted-leader", instance.voted_leader_id or "?"
         yield "voted-leader-epoch", instance.vote_epoch
 
 
 def _fields_of_primary(primary: Primary) -> Iterator[tuple[str, object]]:
     yield "config-epoch", primary.config_epoch
     yield "num-slaves", len(primary.replicas)
-    yield "num-other-sentinels", len(primary.peers)
+    yield "num-other-sentinels", len(primary.peer_sentinels)
     yield "quorum", primary.quorum
     yield "failover-timeout", primary.failover_timeout
     yield "parallel-syncs", primary.parallel_syncs
@@ -84,12 +87,12 @@ def _fields_of_replica(replica: Replica) -> Iterator[tuple[str, object]]:
     yield "master-host", replica.primary_host or "?"
     yield "master-port", replica.primary_port
     yield "slave-priority", replica.priority
-    yield "slave-repl-offset", replica.offset
+    yield "slave-repl-offset", replica.replication_offset
     yield "replica-announced", int(replica.is_announced)
 
 
 def _instance_flags(instance: Instance) -> Iterator[str]:
-    if instance.down_since is not None:
+    if instance.sdown_since is not None:
         yield "s_down"
     if isinstance(instance, Primary) and instance.odown_since is not None:
         yield "o_down"
@@ -101,10 +104,10 @@ def _instance_flags(instance: Instance) -> Iterator[str]:
     failover = primary_for(instance).failover
     if failover is not None and instance is primary_for(instance):
         yield "failover_in_progress"
-    if failover is not None and instance is failover.promoted:
+    if failover is not None and instance is failover.promoted_replica:
         yield "promoted"
-    if isinstance(instance, Replica) and instance.sync is not ReconfState.NONE:
-        yield instance.sync.value
+    if isinstance(instance, Replica) and instance.reconf_state is not ReconfState.NONE:
+        yield instance.reconf_state.value
     if failover is not None and failover.is_forced and instance is primary_for(instance):
         yield "force_failover"
     if isinstance(instance, DataInstance) and instance.sent_script_kill:

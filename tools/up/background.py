@@ -66,7 +66,7 @@ def _print_forwarded_output(name: str, text: str) -> None:
         print(text, end="", file=getattr(sys, name), flush=True)
     except BrokenPipeError:
         # The cluster still starts, and the exit code must say so.
-        terminal.discard_output()
+        terminal.redirect_stdout_to_null()
 
 
 class _StartupPipe:
@@ -74,7 +74,7 @@ class _StartupPipe:
 
     def __init__(self, pipe: IO[bytes]) -> None:
         self._pipe = pipe
-        self.is_finished = False
+        self.is_startup_over = False
 
     def send(self, kind: str, value: object) -> None:
         """Send a message, unless startup is over or the original process has exited."""
@@ -82,10 +82,10 @@ class _StartupPipe:
             self._pipe.write(json.dumps([kind, value]).encode() + b"\n")
             self._pipe.flush()
 
-    def finish(self, code: int) -> None:
+    def exit_parent(self, code: int) -> None:
         """Make the original process exit. Later messages are discarded."""
         self.send("code", code)
-        self.is_finished = True
+        self.is_startup_over = True
         with suppress(OSError):
             self._pipe.close()
 
@@ -97,7 +97,7 @@ class _ForwardedStream(io.TextIOBase):
         self._reporter, self._name, self._is_terminal = reporter, name, is_terminal
 
     def isatty(self) -> bool:
-        return self._is_terminal and not self._reporter.is_finished
+        return self._is_terminal and not self._reporter.is_startup_over
 
     def write(self, text: str) -> int:
         self._reporter.send(self._name, text)
@@ -123,9 +123,9 @@ def run_launch_spec(launch_spec: Mapping[str, Any]) -> int:
     code = 1
     try:
         serve: ServeFunction = getattr(import_module(module), function)
-        code = serve(argparse.Namespace(**launch_spec["options"]), lambda: reporter.finish(0))
+        code = serve(argparse.Namespace(**launch_spec["options"]), lambda: reporter.exit_parent(0))
     except Exception:
         traceback.print_exc()
     finally:
-        reporter.finish(code)
+        reporter.exit_parent(code)
     return code

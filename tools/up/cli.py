@@ -16,13 +16,13 @@ from typing import Final
 
 from ...node.platforms import UnsupportedError, detaching
 from ..common.parsing import Parser, format_os_error, program_command
-from ..local.cluster import PROCESSES, LocalCluster
+from ..local.cluster import PROCESSES_MODE, LocalCluster
 from ..local.errors import LocalServerError, PortInUseError
 from ..local.internal_options import InternalOptions
 from ..local.saved_cluster import is_durable, is_self_managed
 from ..local.shape import HOST
 from ..local.state_files import (
-    DEFAULT_NAME,
+    DEFAULT_CLUSTER_NAME,
     RunningCluster,
     StateError,
     claim_state_file,
@@ -95,7 +95,7 @@ def make_parser() -> argparse.ArgumentParser:
     )
     add(
         "--name",
-        help=f"name of the cluster, for running several side by side; default: {DEFAULT_NAME}",
+        help=f"name of the cluster, for running several side by side; default: {DEFAULT_CLUSTER_NAME}",
     )
     add("--detach", action="store_true", help="run in the background until 'clustrio down'")
     add(
@@ -138,13 +138,13 @@ def _validate_options(options: argparse.Namespace, parser: argparse.ArgumentPars
 def _directives(options: argparse.Namespace) -> dict[str, str]:
     own = {"bind": options.bind, **(_DURABLE_DIRECTIVES if options.durable else {})}
     directives = own | dict(text.split("=", 1) for text in options.set)
-    if _is_exposed(directives):
+    if _is_exposed_without_password(directives):
         # Otherwise, the nodes would reject all connections to a container's forwarded ports.
         directives.setdefault("protected-mode", "no")
     return directives
 
 
-def _is_exposed(directives: Mapping[str, str]) -> bool:
+def _is_exposed_without_password(directives: Mapping[str, str]) -> bool:
     """Return whether the nodes listen beyond the loopback interface without a password."""
     hosts = [address.removeprefix("-") for address in directives["bind"].split()]
     is_local = all(host.startswith("127.") or host in ("::1", "localhost") for host in hosts)
@@ -152,7 +152,7 @@ def _is_exposed(directives: Mapping[str, str]) -> bool:
 
 
 def _warn_if_exposed(directives: Mapping[str, str]) -> None:
-    if _is_exposed(directives) and directives["protected-mode"].lower() == "no":
+    if _is_exposed_without_password(directives) and directives["protected-mode"].lower() == "no":
         print(
             f"warning: listening on {directives['bind']} without a password, so anybody who can "
             "reach these ports can read and change the data. Publish them only to 127.0.0.1, or "
@@ -170,7 +170,7 @@ def _start_cluster(options: argparse.Namespace) -> LocalCluster:
             cluster = LocalCluster(
                 options.primaries,
                 options.replicas,
-                mode=PROCESSES,
+                mode=PROCESSES_MODE,
                 server=options.server,
                 mix=options.mix,
                 join=options.join,
@@ -180,7 +180,9 @@ def _start_cluster(options: argparse.Namespace) -> LocalCluster:
                 node_timeout_ms=options.node_timeout,
                 options={"cluster-suspect-on-refusal": "auto", **_directives(options)},
                 _internal=InternalOptions(
-                    direct_clients=True, reports=True, on_startup_poll=progress.show
+                    clients_bypass_relay=True,
+                    reports_gossip_events=True,
+                    on_startup_poll=progress.update_node,
                 ),
             )
             try:
@@ -217,7 +219,7 @@ def main(arguments: Sequence[str]) -> int:
         print(line, file=sys.stderr)
     if not options.detach:
         return _run(options, lambda: None)
-    options.name = options.name or DEFAULT_NAME
+    options.name = options.name or DEFAULT_CLUSTER_NAME
     return run_in_background(_run, options)
 
 
@@ -256,7 +258,7 @@ def _serve_cluster(options: argparse.Namespace, path: Path, on_ready: Callable[[
     from .live import show_live_view
 
     def record() -> None:
-        write_state(path, _state_of(cluster, path.stem, os.getpid()))
+        write_state(path, _running_cluster_record(cluster, path.stem, os.getpid()))
 
     started_s = time.monotonic()
     with (
@@ -273,7 +275,7 @@ def _serve_cluster(options: argparse.Namespace, path: Path, on_ready: Callable[[
         show_live_view(cluster, control)
 
 
-def _state_of(cluster: LocalCluster, name: str, owner_pid: int) -> RunningCluster:
+def _running_cluster_record(cluster: LocalCluster, name: str, owner_pid: int) -> RunningCluster:
     ports = [node.port for node in cluster.nodes]
     return RunningCluster(name, owner_pid, str(cluster.directory), ports, cluster.primaries)
 
@@ -290,7 +292,7 @@ def _print_ready_message(
         first, last = cluster.nodes[0].port, cluster.nodes[-1].port
         ports = f"ports {first} to {last}" if last != first else f"port {first}"
         print(f"{len(cluster.nodes)} nodes are ready after {seconds:.1f} s at {ports}")
-        suffix = "" if name == DEFAULT_NAME else f" --name {name}"
+        suffix = "" if name == DEFAULT_CLUSTER_NAME else f" --name {name}"
         steps = {
             f"cli{suffix and f' -p {first}'}": "run commands",
             f"status{suffix}": "show the nodes",

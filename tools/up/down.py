@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from ..common.parsing import Parser
 from ..local.state_files import (
-    DEFAULT_NAME,
+    DEFAULT_CLUSTER_NAME,
     StateError,
     resume_hint,
     running_clusters,
@@ -32,7 +32,7 @@ def main(arguments: Sequence[str]) -> int:
     try:
         running = [state.name for state in running_clusters()]
         is_unambiguous = options.name is None and len(running) == 1
-        names = running if options.all or is_unambiguous else [options.name or DEFAULT_NAME]
+        names = running if options.all or is_unambiguous else [options.name or DEFAULT_CLUSTER_NAME]
         for name in names:
             state = stop_cluster(name)
             print(

@@ -28,5 +28,5 @@ def show_live_view(cluster: LocalCluster, control: ControlAddress) -> None:
         NodeAddress(node.host, node.port), ConnectionOptions(timeout_s=_NODE_REPLY_TIMEOUT_S)
     ) as topology:
         name = program_command()
-        notes = (f"live page: {control.page}", f"prompt: {name} cli", cluster.url)
+        notes = (f"live page: {control.page_url}", f"prompt: {name} cli", cluster.url)
         LiveView(topology, _REFRESH_INTERVAL_S, RemoteCluster(control), notes).run()

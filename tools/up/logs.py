@@ -16,7 +16,13 @@ from typing import Final
 
 from ..common.parsing import Parser
 from ..local.directories import LOG_FILE, node_directories
-from ..local.state_files import RunningCluster, StateError, find_running, is_alive, state_path
+from ..local.state_files import (
+    RunningCluster,
+    StateError,
+    find_running,
+    is_owner_running,
+    state_path,
+)
 
 _POLL_INTERVAL_S: Final = 0.2
 
@@ -43,10 +49,10 @@ class LogReader:
     def __init__(self, state: RunningCluster, node: int | None) -> None:
         self._state, self._node = state, node
         self._offsets: dict[Path, int] = {}
-        if node is not None and node not in (numbers := self._directories()):
+        if node is not None and node not in (numbers := self._node_directories()):
             raise StateError(f"there is no node {node}: the nodes are 1 to {len(numbers)}")
 
-    def _directories(self) -> dict[int, Path]:
+    def _node_directories(self) -> dict[int, Path]:
         """Return the directories by node number. Not cached, since nodes may be added."""
         directory = Path(self._state.directory)
         if self._state.is_standalone:
@@ -55,18 +61,20 @@ class LogReader:
 
     def new_lines(self) -> list[str]:
         """Return new complete lines chronologically, prefixed by node if there are several."""
-        directories = self._directories()
+        directories = self._node_directories()
         if self._node is not None:
             directories = {
                 number: each for number, each in directories.items() if number == self._node
             }
         logs = [
-            self._read(each / LOG_FILE, f"node {number} | " if len(directories) > 1 else "")
+            self._read_new_lines(
+                each / LOG_FILE, f"node {number} | " if len(directories) > 1 else ""
+            )
             for number, each in sorted(directories.items())
         ]
         return [line for _, line in heapq.merge(*logs, key=itemgetter(0))]
 
-    def _read(self, path: Path, prefix: str) -> list[tuple[datetime, str]]:
+    def _read_new_lines(self, path: Path, prefix: str) -> list[tuple[datetime, str]]:
         try:
             with path.open("rb") as file:
                 file.seek(self._offsets.get(path, 0))
@@ -97,13 +105,13 @@ def main(arguments: Sequence[str]) -> int:
         print(f"clustrio logs: {failure}", file=sys.stderr)
         return 1
     lines = logs.new_lines()
-    _print(lines if options.lines is None else lines[max(0, len(lines) - options.lines) :])
-    while options.follow and is_alive(state_path(state.name)):
+    _print_lines(lines if options.lines is None else lines[max(0, len(lines) - options.lines) :])
+    while options.follow and is_owner_running(state_path(state.name)):
         time.sleep(_POLL_INTERVAL_S)
-        _print(logs.new_lines())
+        _print_lines(logs.new_lines())
     return 0
 
 
-def _print(lines: Sequence[str]) -> None:
+def _print_lines(lines: Sequence[str]) -> None:
     sys.stdout.writelines(f"{line}\n" for line in lines)
     sys.stdout.flush()

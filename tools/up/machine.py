@@ -7,21 +7,21 @@ from ...node.platforms import children, sockets
 
 NODE_TIMEOUT_MS: Final = 2000
 #: With more nodes per CPU, gossip alone can delay replies beyond the default timeout.
-_NODES_PER_CORE: Final = 10
+_NODES_PER_CORE_MAX: Final = 10
 _MEMORY_PER_NODE_BYTES: Final = 25_000_000
 _TARGET_OPEN_FILE_LIMIT: Final = 1 << 20
 
 
 def node_timeout_for(node_count: int) -> int:
     """Return a node timeout in milliseconds that suits the cluster size and this machine."""
-    load_factor = node_count / (children.core_count() * _NODES_PER_CORE)
+    load_factor = node_count / (children.core_count() * _NODES_PER_CORE_MAX)
     return round(NODE_TIMEOUT_MS * max(1.0, load_factor * 2.5) / 500) * 500
 
 
 def resource_warnings(node_count: int, node_timeout_ms: int) -> Iterator[str]:
     """Yield resource warnings to show before the nodes start."""
     cores = children.core_count()
-    if node_count > cores * _NODES_PER_CORE:
+    if node_count > cores * _NODES_PER_CORE_MAX:
         yield (
             f"{node_count} nodes on {cores} processors may take a minute to start\n"
             f"  (node timeout: {node_timeout_ms} ms; change it with --node-timeout)"

@@ -16,8 +16,8 @@ class StartupProgress:
 
     def __init__(self, *, is_shown: bool) -> None:
         self._is_shown = is_shown and sys.stderr.isatty()
-        self._line = ""
-        self._colors: dict[int, str] = {}
+        self._displayed_line = ""
+        self._color_by_node: dict[int, str] = {}
 
     def __enter__(self) -> Self:
         self._write("starting the nodes")
@@ -28,27 +28,27 @@ class StartupProgress:
             sys.stderr.write("\r\033[K")
             sys.stderr.flush()
 
-    def show(self, view: NodeView, node_count: int) -> None:
+    def update_node(self, view: NodeView, node_count: int) -> None:
         """Update the state of a node, and redraw the line."""
-        self._colors[view.index] = _node_color(view)
-        ready = list(self._colors.values()).count(_GREEN)
+        self._color_by_node[view.index] = _node_color(view)
+        ready = list(self._color_by_node.values()).count(_GREEN)
         width = shutil.get_terminal_size().columns - 1
         text = f"starting the nodes: {ready} of {node_count} ready "
         marks = ""
         for index in range(min(node_count, max(width - len(text), 0))):
-            color = self._colors.get(index, _DIM)
+            color = self._color_by_node.get(index, _DIM)
             mark = _SYMBOL_BY_COLOR[color]
             marks += f"\033[{color}m{mark}\033[0m" if supports_color(sys.stderr) else mark
         self._write(text[:width] + marks)
 
     def _write(self, line: str) -> None:
-        if self._is_shown and line != self._line:
-            self._line = line
+        if self._is_shown and line != self._displayed_line:
+            self._displayed_line = line
             sys.stderr.write(f"\r{line}\033[K")
             sys.stderr.flush()
 
 
 def _node_color(view: NodeView) -> str:
-    if not view.cluster:
+    if not view.cluster_info:
         return _DIM
-    return _GREEN if view.cluster.get("cluster_state") == "ok" else _YELLOW
+    return _GREEN if view.cluster_info.get("cluster_state") == "ok" else _YELLOW

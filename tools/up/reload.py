@@ -90,7 +90,7 @@ def _save_and_restart(cluster: RemoteCluster, ports: Sequence[int], index: int) 
         # A write that is acknowledged after the snapshot would be lost.
         node.call("CLIENT", "PAUSE", _WRITE_PAUSE_MS, "WRITE")
         try:
-            persistent_key_count = _save(node, index + 1)
+            persistent_key_count = _save_and_count_keys(node, index + 1)
             cluster.restart(index + 1)
         except BaseException:
             # If the node has already exited, there is no pause to undo.
@@ -106,7 +106,7 @@ def _save_and_restart(cluster: RemoteCluster, ports: Sequence[int], index: int) 
         )
 
 
-def _save(node: LocalConnection, number: int) -> int:
+def _save_and_count_keys(node: LocalConnection, number: int) -> int:
     """Ensure that the data is on disk, and return the minimum number of keys in the RDB file."""
     persistence = _info(node, "persistence")
     if persistence["aof_enabled"] == "1":

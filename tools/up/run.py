@@ -66,25 +66,25 @@ def main(arguments: Sequence[str]) -> int:
                 options.port, is_cluster=options.cluster, directives=directives
             ) as extra_environment,
         ):
-            return _run(command, {**os.environ, **extra_environment})
+            return _run_user_command(command, {**os.environ, **extra_environment})
     except PortInUseError as failure:
-        return _fail(port_in_use_message(failure, "--port"), _EXIT_SERVER_FAILED)
+        return _print_error(port_in_use_message(failure, "--port"), _EXIT_SERVER_FAILED)
     except LocalServerError as failure:
-        return _fail(str(failure), _EXIT_SERVER_FAILED)
+        return _print_error(str(failure), _EXIT_SERVER_FAILED)
 
 
-def _fail(message: str, exit_code: int) -> int:
+def _print_error(message: str, exit_code: int) -> int:
     print(f"clustrio run: {message}", file=sys.stderr)
     return exit_code
 
 
-def _run(command: Sequence[str], environment: Mapping[str, str]) -> int:
+def _run_user_command(command: Sequence[str], environment: Mapping[str, str]) -> int:
     """Run a command, and return its exit code as a shell would."""
     try:
         return shell.run_in_foreground(command, environment)
     except FileNotFoundError:
-        return _fail(f"command not found: {command[0]}", _EXIT_NOT_FOUND)
+        return _print_error(f"command not found: {command[0]}", _EXIT_NOT_FOUND)
     except OSError as failure:
         # Windows doesn't name the program.
         failure.filename = failure.filename or command[0]
-        return _fail(format_os_error(failure), _EXIT_NOT_EXECUTABLE)
+        return _print_error(format_os_error(failure), _EXIT_NOT_EXECUTABLE)

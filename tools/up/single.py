@@ -15,7 +15,7 @@ from ..common.parsing import program_command
 from ..common.web import open_browser_if_possible
 from ..local.errors import PortInUseError
 from ..local.server import Server
-from ..local.state_files import DEFAULT_NAME, RunningCluster, write_state
+from ..local.state_files import DEFAULT_CLUSTER_NAME, RunningCluster, write_state
 
 #: The port that Redis clients use by default.
 DEFAULT_PORT: Final = 6379
@@ -70,7 +70,7 @@ def _print_ready_message(server: Server, name: str, options: argparse.Namespace)
         print(json.dumps({"name": name, "url": server.url, "nodes": nodes}))
     else:
         print(f"the server is ready at redis://{server.host}:{server.port}")
-        suffix = "" if name == DEFAULT_NAME else f" --name {name}"
+        suffix = "" if name == DEFAULT_CLUSTER_NAME else f" --name {name}"
         steps = {
             f"cli{suffix and f' -p {server.port}'}": "run commands",
             f"logs{suffix}": "show the log",

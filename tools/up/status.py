@@ -34,9 +34,9 @@ class NodeStatus:
 class ClusterStatus:
     """A local cluster, its nodes, and its durable shards."""
 
-    state: RunningCluster
+    running_cluster: RunningCluster
     nodes: Sequence[NodeStatus]
-    shards: Sequence[DurableShard]
+    durable_shards: Sequence[DurableShard]
 
     @property
     def is_healthy(self) -> bool:
@@ -45,8 +45,12 @@ class ClusterStatus:
 
     def as_json(self) -> dict[str, object]:
         """Return the status as a JSON-serializable dictionary."""
-        shards = [shard.as_json() for shard in self.shards]
-        return {**asdict(self.state), "nodes": list(map(asdict, self.nodes)), "durable": shards}
+        shards = [shard.as_json() for shard in self.durable_shards]
+        return {
+            **asdict(self.running_cluster),
+            "nodes": list(map(asdict, self.nodes)),
+            "durable": shards,
+        }
 
 
 def query_cluster_status(state: RunningCluster) -> ClusterStatus:
@@ -120,20 +124,21 @@ def main(arguments: Sequence[str]) -> int:
     if options.json:
         print(json.dumps([each.as_json() for each in found]))
     else:
-        _print(found)
+        _print_statuses(found)
     return 0 if found and all(each.is_healthy for each in found) else 1
 
 
-def _print(found: Sequence[ClusterStatus]) -> None:
+def _print_statuses(found: Sequence[ClusterStatus]) -> None:
     if not found:
         print("no cluster is running; start one with 'clustrio up'", file=sys.stderr)
     for each in found:
         print(
-            f"{each.state.name}: {format_count(len(each.nodes), 'node')} in {each.state.directory}"
+            f"{each.running_cluster.name}: {format_count(len(each.nodes), 'node')} in "
+            f"{each.running_cluster.directory}"
         )
         for node in each.nodes:
             print(
                 f"  127.0.0.1:{node.port:<6} {node.role:<8} {node.state:<5} {node.slots}".rstrip()
             )
-        for shard in each.shards:
+        for shard in each.durable_shards:
             print(f"  {shard.text}")

@@ -17,7 +17,7 @@ cdef inline int64_t parse_int_or_raise(Slice text) except? -1:
     return number
 
 
-cdef inline int64_t size_of(Slice text) noexcept:
+cdef inline int64_t slice_length(Slice text) noexcept:
     return text.size
 
 
@@ -102,32 +102,32 @@ cdef class CallBase:
     cdef inline bint is_option(self, int index, const char *upper) noexcept:
         return is_option(&self.args[index], upper)
 
-    cdef inline int64_t integer(self, int index) except? -1:
+    cdef inline int64_t int_arg(self, int index) except? -1:
         return parse_int_or_raise(self.args[index])
 
-    cdef inline int64_t non_negative_integer(self, int index) noexcept:
+    cdef inline int64_t non_negative_int_arg(self, int index) noexcept:
         cdef int64_t number = 0
         if not parse_int(self.args[index].at, self.args[index].size, &number) or number < 0:
             return -1
         return number
 
-    cdef double number(self, int index) except? -1:
+    cdef double float_arg(self, int index) except? -1:
         cdef double number = 0
         if not read_double(self.args[index], &number):
             raise NOT_A_FLOAT
         return number
 
-    cdef inline int64_t sum(self, int64_t one, int64_t other) except? -1:
+    cdef inline int64_t checked_add(self, int64_t one, int64_t other) except? -1:
         if not add_checked(&one, other):
             raise INCREMENT_OVERFLOW
         return one
 
     cdef int64_t time_us(self) except? -1:
-        if self.store.clock.is_system_clock and not self.store.clock.is_embedded:
-            return unix_time_ns() // 1000 + self.store.clock.ahead_ms * 1000
+        if self.store.clock.is_system_clock and not self.store.clock.reads_time_through_python:
+            return unix_time_ns() // 1000 + self.store.clock.advanced_by_ms * 1000
         return self.store.clock.unix_time_us()
 
-    cdef inline int remember(self, int index) except -1:
+    cdef inline int remember_arg(self, int index) except -1:
         cdef int capacity = 2 * self.remembered_capacity + 16
         cdef int *remembered_indexes
         if self.remembered_count == self.remembered_capacity:
@@ -139,7 +139,7 @@ cdef class CallBase:
         self.remembered_count += 1
         return 0
 
-    cdef inline Slice remembered(self, int position) noexcept:
+    cdef inline Slice remembered_arg(self, int position) noexcept:
         return self.args[self.remembered_indexes[position]]
 
     cdef int raise_with_arg(self, const char *text, int index) except -1:
@@ -179,10 +179,10 @@ cdef class CallBase:
             return add_number_line(self.replies, c"%", size)
         return add_number_line(self.replies, c"*", 2 * size)
 
-    cdef inline int reply_number(self, double number) except -1:
+    cdef inline int reply_double(self, double number) except -1:
         return add_double(self.replies, number, self.is_resp3)
 
-    cdef inline int64_t position(self) noexcept:
+    cdef inline int64_t reply_position(self) noexcept:
         return self.replies.size
 
     cdef inline int64_t reply_size_since(self, int64_t position) noexcept:
@@ -193,10 +193,10 @@ cdef class CallBase:
             self.replies.size = position
         return 0
 
-    cdef inline int wrap_array(self, int64_t position, int64_t size) except -1:
+    cdef inline int wrap_replies_in_array(self, int64_t position, int64_t size) except -1:
         return self._wrap(position, c"*", size)
 
-    cdef inline int wrap_map(self, int64_t position, int64_t size) except -1:
+    cdef inline int wrap_replies_in_map(self, int64_t position, int64_t size) except -1:
         return self._wrap(position, c"%" if self.is_resp3 else c"*", size)
 
     cdef int _wrap(self, int64_t position, char kind, int64_t size) except -1:
@@ -214,7 +214,8 @@ cdef class CallBase:
 
     # --- propagation ------------------------------------------------------------------------------
 
-    cdef int changed_ignoring_watch(self, int index, const char *event, int64_t count) except -1:
+    cdef int record_change_ignoring_watch(
+            self, int index, const char *event, int64_t count) except -1:
         cdef Slice key = self.args[index]
         cdef Entry *entry
         self.store.effects.dirty += count
@@ -259,7 +260,7 @@ def bytes_to_int(bytes arg not None):
     return parse_int_or_raise(Slice(PyBytes_AS_STRING(arg), PyBytes_GET_SIZE(arg)))
 
 
-cdef bytes encode_arg(value):
+cdef bytes arg_to_bytes(value):
     cdef char text[32]
     cdef int size, overflow = 0
     if type(value) is bytes:
@@ -281,11 +282,11 @@ cdef bytes integer_reply(number):
     return PyBytes_FromStringAndSize(text + 30 - size, size + 2)
 
 
-cdef inline int64_t monotonic_ns_of(SessionBase session) noexcept:
+cdef inline int64_t session_monotonic_ns(SessionBase session) noexcept:
     return now_ns()
 
 
-cdef inline object value_at(Store store, bytes key, bint may_change):
+cdef inline object lookup_key_value(Store store, bytes key, bint may_change):
     return store._use(key, True) if may_change else store._get(key)
 
 

@@ -1,6 +1,6 @@
 """Access to keys and values for a core command. See `call.py` for documentation."""
 
-from .call.call import check_length as check_string_length
+from .call.call import check_string_length as check_string_length
 
 cdef extern from "Python.h":
     void PyErr_Clear()
@@ -44,7 +44,7 @@ cdef bytes type_name_of(Store store, Entry *entry):
 cdef class Call(CallBase):
     """The keys of a request. A key must be opened before it can be modified."""
 
-    cdef readonly bint is_missing
+    cdef readonly bint is_key_missing
     # Whether the command changes data.
     cdef bint is_write
     cdef OpenKey first, second
@@ -75,8 +75,8 @@ cdef class Call(CallBase):
         self.count, self.remembered_count, self.now_ms = count, 0, self.store.clock.now_ms
         self.first.value = self.second.value = NULL
         self.first.key.at = NULL
-        self.has_two_keys = self.has_replacements = self.is_missing = False
-        self.has_consumers = self.store.effects.observed
+        self.has_two_keys = self.has_replacements = self.is_key_missing = False
+        self.has_consumers = self.store.effects.has_consumers
 
     # --- finding keys -----------------------------------------------------------------------------
 
@@ -91,10 +91,10 @@ cdef class Call(CallBase):
         opened.position = self.store.find(opened.key.at, opened.key.size)
         if opened.position.is_expired:
             self._handle_expired(opened)
-        self.is_missing = opened.position.entry == NULL
+        self.is_key_missing = opened.position.entry == NULL
         if is_read:
             self.store.record_read(&opened.position, opened.key.at, opened.key.size, is_access)
-        if self.is_missing:
+        if self.is_key_missing:
             if is_read and self.records_events and self.store.effects.wants_misses:
                 self.store._on_event(copy_to_bytes(&opened.key), "m", b"keymiss")
             return NULL
@@ -103,7 +103,7 @@ cdef class Call(CallBase):
         return opened.position.entry
 
     cdef int _handle_expired(self, OpenKey *opened) except -1:
-        if self.store.effects.observed and not self.records_events:
+        if self.store.effects.has_consumers and not self.records_events:
             raise EXPIRED_KEY_ERROR
         self.store._on_expired(copy_to_bytes(&opened.key))
         opened.position = self.store.find(opened.key.at, opened.key.size)
@@ -111,7 +111,7 @@ cdef class Call(CallBase):
         opened.position.entry = NULL
         return 0
 
-    cdef inline bint access(self, int index) except -1:
+    cdef inline bint access_key(self, int index) except -1:
         return self._find(index, &self.first, not self.is_write, True) != NULL
 
     cdef inline bint lookup_no_touch(self, int index) except -1:
@@ -132,18 +132,18 @@ cdef class Call(CallBase):
     cdef int _check_for_expired_keys(self, int step) except -1:
         """Check for expired keys up front, since Python can't take over after the first change."""
         cdef int index
-        if self.store.effects.observed and not self.records_events:
+        if self.store.effects.has_consumers and not self.records_events:
             for index in range(1, self.count, step):
                 if self.store.find(self.args[index].at, self.args[index].size).is_expired:
                     raise EXPIRED_KEY_ERROR
         return 0
 
-    cdef bint may_expire(self) except -1:
+    cdef bint may_delete_expired_keys(self) except -1:
         """Return whether this node may delete expired keys."""
         return not (self.store.is_replica or self.store.clock.is_replaying
                     or self.store.clock.is_loading)
 
-    cdef int count_expired(self) except -1:
+    cdef int count_expired_key(self) except -1:
         self.store.count_expired(1)
         return 0
 
@@ -171,17 +171,17 @@ cdef class Call(CallBase):
 
     # --- strings ----------------------------------------------------------------------------------
 
-    cdef inline Slice string(self, int index) except *:
+    cdef inline Slice key_string(self, int index) except *:
         cdef Slice text
         self._read(index, not self.is_write, False, &text)
         return text
 
-    cdef inline Slice read_string(self, int index) except *:
+    cdef inline Slice key_string_as_read(self, int index) except *:
         cdef Slice text
         self._read(index, True, False, &text)
         return text
 
-    cdef inline Slice maybe_string(self, int index) except *:
+    cdef inline Slice key_string_ignoring_type(self, int index) except *:
         cdef Slice text
         self._read(index, True, True, &text)
         return text
@@ -199,7 +199,7 @@ cdef class Call(CallBase):
         if not self._is_string(self.first.position.entry, text):
             if not allows_other_types:
                 raise WRONG_TYPE
-            self.is_missing = True
+            self.is_key_missing = True
         return 0
 
     cdef int64_t string_size(self, int index) except -1:
@@ -276,7 +276,7 @@ cdef class Call(CallBase):
                 self.store._on_event(copy_to_bytes(&key), "g", b"expire")
         return 0
 
-    cdef int put_string(self, int index, Slice text, const char *event) except -1:
+    cdef int set_string_keep_ttl(self, int index, Slice text, const char *event) except -1:
         return self._put_string(text, event, 0)
 
     cdef int _put_string(self, Slice text, const char *event, uint32_t kind) except -1:
@@ -313,14 +313,14 @@ cdef class Call(CallBase):
         return self.store.write_object(
             &opened.position, copy_to_bytes(&opened.key), value, expire_at_ms)
 
-    cdef int put_integer(self, int index, int64_t number, const char *event) except -1:
+    cdef int set_integer_keep_ttl(self, int index, int64_t number, const char *event) except -1:
         cdef char text[24]
         cdef Slice formatted
         formatted.size = format_digits(text + 24, number)
         formatted.at = text + 24 - formatted.size
         return self._put_string(formatted, event, 0)
 
-    cdef int check_length(self, int64_t size) except -1:
+    cdef int check_string_length(self, int64_t size) except -1:
         if size > UNCHECKED_LENGTH_MAX:
             check_string_length(self.client, size)
         return 0
@@ -328,7 +328,7 @@ cdef class Call(CallBase):
     cdef inline bint is_valid_length(self, int64_t size) except -1:
         return size <= UNCHECKED_LENGTH_MAX or size <= self.client.context.config.proto_max_bulk_len
 
-    cdef Slice edit(self, int index, Slice old, int64_t min_size) except *:
+    cdef Slice editable_string(self, int index, Slice old, int64_t min_size) except *:
         cdef Entry *entry = self.first.position.entry
         cdef size_t size = max(old.size, <size_t>min_size)
         cdef bint is_object = entry != NULL and entry.shape & OBJECT
@@ -353,7 +353,7 @@ cdef class Call(CallBase):
         self._is_string(self.first.position.entry, &old)
         return old
 
-    cdef inline int edited(self, int index, const char *event, int64_t count) except -1:
+    cdef inline int record_string_edit(self, int index, const char *event, int64_t count) except -1:
         return self.report_change(c"$", event, count)
 
     cdef int append_string(self, int index, Slice old, Slice more, const char *event) except -1:
@@ -380,7 +380,7 @@ cdef class Call(CallBase):
         cdef Entry *entry = self._find(index, &self.first, False, False)
         if entry == NULL:
             if self.records_events:
-                self.store.effects.on_missed_delete(
+                self.store.effects.on_delete_of_missing_key(
                     self.store.index, copy_to_bytes(&self.args[index]))
             return False
         if entry.shape & OBJECT:
@@ -394,7 +394,7 @@ cdef class Call(CallBase):
     cdef inline int64_t expire_at_ms(self, int index) noexcept:
         return expiry_of(self.first.position.entry)
 
-    cdef int expire_at(self, int index, int64_t expire_at_ms, const char *event) except -1:
+    cdef int set_expiry(self, int index, int64_t expire_at_ms, const char *event) except -1:
         if self.store.is_replica:
             self.store.expire_at(copy_to_bytes(&self.first.key), expire_at_ms)
         else:
@@ -409,7 +409,7 @@ cdef class Call(CallBase):
 
     # --- collections ------------------------------------------------------------------------------
 
-    cdef Collection open(self, int index, uint32_t kind):
+    cdef Collection open_collection(self, int index, uint32_t kind):
         cdef OpenKey *opened = &self.first
         if opened.value != NULL:
             if slices_equal(opened.key, self.args[index]):
@@ -459,7 +459,7 @@ cdef class Call(CallBase):
         value.limits = self.store.limits
         return value
 
-    cdef int changed(self, Collection value, const char *event, int64_t count) except -1:
+    cdef int record_change(self, Collection value, const char *event, int64_t count) except -1:
         """Report a change to a collection, which must be reopened before further use."""
         cdef OpenKey *opened = (
             &self.first if self.first.value == <PyObject *>value else &self.second)
@@ -481,7 +481,7 @@ cdef class Call(CallBase):
             self.text.size = 0
             if self.store.codec is not None and value.pack(&self.text):
                 # It has shrunk, and can only be compressed once it is packed again.
-                self.store._on_opened(copy_to_bytes(&opened.key))
+                self.store._on_value_unpacked(copy_to_bytes(&opened.key))
         else:
             self._write(opened, value)
         opened.value = NULL
@@ -489,13 +489,13 @@ cdef class Call(CallBase):
             self._emit_events(opened, value, event, was_missing, should_delete_key)
         return 0
 
-    cdef int replace(
+    cdef int store_collection(
             self, int index, Collection value, letter, event, int64_t count=1) except -1:
         cdef bytes key = copy_to_bytes(&self.args[index])
         cdef EntryRef entry_ref
         if self.records_events:
             self.store.set(key, value)
-            self.store.changed(key, letter, event, count)
+            self.store.record_change(key, letter, event, count)
             return 0
         entry_ref = self.store.find_object(key)
         self.store.effects.dirty += count
@@ -504,7 +504,7 @@ cdef class Call(CallBase):
             return self.store.write(&entry_ref, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key),
                                     self.text.at, self.text.size, NEVER_EXPIRES, value.kind())
         self.store.write_object(&entry_ref, key, value, NEVER_EXPIRES)
-        self.store._on_collection(key, value)
+        self.store._on_collection_stored(key, value)
         return 0
 
     cdef int _write(self, OpenKey *opened, Collection value) except -1:

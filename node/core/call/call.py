@@ -2,7 +2,7 @@
 
 A command in `node/commands/` runs in the core if it is declared like this:
 
-    @command("LLEN key", "readonly fast", READ_METADATA_KEY)
+    @command("LLEN key", "readonly fast", READ_KEY_WITHOUT_VALUE)
     @since("1.0.0")
     @in_core
     def llen(call: Call) -> None:
@@ -28,7 +28,7 @@ from ...values.numbers import format_double_shortest, parse_float, parse_integer
 
 #: A byte string: an argument of a request, or part of a value.
 Slice = bytes
-size_of: Final = len
+slice_length: Final = len
 INTEGER_MINIMUM: Final = -(1 << 63)
 INTEGER_MAXIMUM: Final = (1 << 63) - 1
 #: Special expiration times: no TTL, or keep the key's current TTL.
@@ -51,7 +51,7 @@ def is_integer(text: Slice) -> bool:
 
 
 def is_double(text: Slice) -> bool:
-    """Return whether `Call.number` accepts a string."""
+    """Return whether `Call.float_arg` accepts a string."""
     return parse_float(text) is not None
 
 
@@ -76,7 +76,7 @@ def byte_at(text: Slice, index: int) -> int:
 
 
 def set_byte(text: Any, index: int, byte: int) -> None:
-    """Set a byte in a string returned by `Call.edit`."""
+    """Set a byte in a string returned by `Call.editable_string`."""
     text[index] = byte
 
 
@@ -85,7 +85,7 @@ def slices_equal(one: Slice, other: Slice) -> bool:
     return one == other
 
 
-def check_length(client: Any, size: int) -> None:
+def check_string_length(client: Any, size: int) -> None:
     """Raise CommandError if `size` exceeds the string limit, unless the client is our primary."""
     if size > client.context.config.proto_max_bulk_len and client.kind.value != "master":
         raise STRING_TOO_LONG
@@ -104,16 +104,16 @@ class Call:
     """A request being executed: its arguments, the values of its keys, and its reply."""
 
     __slots__ = (
+        "_commands_to_propagate",
         "_is_write",
-        "_opened",
-        "_remembered",
-        "_replacements",
+        "_opened_keys",
+        "_remembered_args",
         "_replies",
         "_store",
         "args",
         "client",
         "count",
-        "is_missing",
+        "is_key_missing",
         "is_resp3",
         "now_ms",
     )
@@ -121,14 +121,14 @@ class Call:
     def __init__(self, client: Any, args: list[bytes], is_write: bool) -> None:
         self.client, self._store, self._is_write = client, client.db, is_write
         self._replies: list[bytes] = []
-        self._opened: list[_OpenKey] = []
-        self._replacements: list[list[bytes]] = []
-        self._remembered: list[bytes] = []
+        self._opened_keys: list[_OpenKey] = []
+        self._commands_to_propagate: list[list[bytes]] = []
+        self._remembered_args: list[bytes] = []
         #: The arguments of the request, starting with the command name.
         self.args, self.count = args, len(args)
         self.is_resp3 = client.encoder.protocol == 3
         #: Whether the most recently opened key is missing.
-        self.is_missing = False
+        self.is_key_missing = False
         #: The current Unix time in milliseconds.
         self.now_ms = self._store.clock.now_ms
 
@@ -142,41 +142,41 @@ class Call:
         """Return whether an argument equals the option `upper`, ignoring case."""
         return self.args[index].upper() == upper
 
-    def integer(self, index: int) -> int:
+    def int_arg(self, index: int) -> int:
         """Parse an argument as an integer, or raise CommandError."""
         return parse_int_or_raise(self.args[index])
 
-    def non_negative_integer(self, index: int) -> int:
+    def non_negative_int_arg(self, index: int) -> int:
         """Parse an argument as a non-negative integer, or return -1."""
         number = parse_integer(self.args[index])
         return -1 if number is None or number < 0 else number
 
-    def number(self, index: int) -> float:
+    def float_arg(self, index: int) -> float:
         """Parse an argument as a float, or raise CommandError."""
         number = parse_float(self.args[index])
         if number is None:
             raise NOT_A_FLOAT
         return number
 
-    def sum(self, one: int, other: int) -> int:
+    def checked_add(self, one: int, other: int) -> int:
         """Add two integers. Raise CommandError on 64-bit overflow."""
         total = one + other
         if not INTEGER_MINIMUM <= total <= INTEGER_MAXIMUM:
             raise INCREMENT_OVERFLOW
         return total
 
-    def remember(self, index: int) -> None:
+    def remember_arg(self, index: int) -> None:
         """Save an argument for later, such as a member that has changed."""
-        self._remembered.append(self.args[index])
+        self._remembered_args.append(self.args[index])
 
     @property
     def remembered_count(self) -> int:
-        """The number of arguments saved by `remember`."""
-        return len(self._remembered)
+        """The number of arguments saved by `remember_arg`."""
+        return len(self._remembered_args)
 
-    def remembered(self, position: int) -> Slice:
-        """Return an argument saved by `remember`."""
-        return self._remembered[position]
+    def remembered_arg(self, position: int) -> Slice:
+        """Return an argument saved by `remember_arg`."""
+        return self._remembered_args[position]
 
     def raise_with_arg(self, text: bytes, index: int) -> None:
         """Raise a CommandError whose message is `text` followed by an argument."""
@@ -229,12 +229,12 @@ class Call:
         """Add a map header for `size` pairs."""
         self._replies.append(b"%%%d\r\n" % size if self.is_resp3 else b"*%d\r\n" % (2 * size))
 
-    def reply_number(self, number: float) -> None:
+    def reply_double(self, number: float) -> None:
         """Add a double, which RESP2 encodes as a bulk string."""
         text = format_double_shortest(number)
         self._replies.append(b"," + text + CRLF if self.is_resp3 else bulk(text))
 
-    def position(self) -> int:
+    def reply_position(self) -> int:
         """Return the current position in the reply, for use with the methods below."""
         return len(self._replies)
 
@@ -246,32 +246,35 @@ class Call:
         """Discard everything added since `position`."""
         del self._replies[position:]
 
-    def wrap_array(self, position: int, size: int) -> None:
+    def wrap_replies_in_array(self, position: int, size: int) -> None:
         """Wrap the replies added since `position` in an array."""
         self._replies.insert(position, b"*%d\r\n" % size)
 
-    def wrap_map(self, position: int, size: int) -> None:
-        """Like `wrap_array`, but for a map. In RESP2, each pair must already be an array."""
+    def wrap_replies_in_map(self, position: int, size: int) -> None:
+        """Like `wrap_replies_in_array`, but for a map.
+
+        In RESP2, each pair must already be an array.
+        """
         self._replies.insert(position, (b"%%%d\r\n" if self.is_resp3 else b"*%d\r\n") % size)
 
     # --- keys -------------------------------------------------------------------------------------
 
-    def access(self, index: int) -> bool:
+    def access_key(self, index: int) -> bool:
         """Open a key of any type, record the access, and return whether the key exists."""
         store, key = self._store, self.args[index]
-        value = store.for_write(key) if self._is_write else store.get(key)
-        self.is_missing = value is None
-        return not self.is_missing
+        value = store.get_for_write(key) if self._is_write else store.get(key)
+        self.is_key_missing = value is None
+        return not self.is_key_missing
 
     def lookup_no_touch(self, index: int) -> bool:
-        """Like `access`, but don't update the key's access time or frequency."""
+        """Like `access_key`, but don't update the key's access time or frequency."""
         store, key = self._store, self.args[index]
-        self.is_missing = store.lookup_no_touch(key) is None
+        self.is_key_missing = store.lookup_no_touch(key) is None
         if not self._is_write:
-            store.count_lookup(key, not self.is_missing)
-            if self.is_missing:
+            store.count_lookup(key, not self.is_key_missing)
+            if self.is_key_missing:
                 store.effects.record_event(store.index, key, "m", b"keymiss")
-        return not self.is_missing
+        return not self.is_key_missing
 
     def treat_as_read(self) -> None:
         """Treat keys opened from now on as reads, even though the command is a write."""
@@ -280,12 +283,12 @@ class Call:
     def prefetch_keys(self, index: int, step: int) -> None:
         """Hint that every `step`-th argument from `index` on is a key, for prefetching."""
 
-    def may_expire(self) -> bool:
+    def may_delete_expired_keys(self) -> bool:
         """Return whether this node may delete expired keys."""
         clock = self._store.clock
         return not (self._store.is_replica or clock.is_replaying or clock.is_loading)
 
-    def count_expired(self) -> None:
+    def count_expired_key(self) -> None:
         """Increment `expired_keys` in INFO stats."""
         self._store.count_expired(1)
 
@@ -297,28 +300,28 @@ class Call:
         """Return whether expired keys should be deleted with UNLINK."""
         return bool(self.client.context.config.lazyfree_lazy_expire)
 
-    def string(self, index: int) -> Slice:
-        """Return a key's string. If the key is missing, return b"" and set `is_missing`."""
+    def key_string(self, index: int) -> Slice:
+        """Return a key's string. If the key is missing, return b"" and set `is_key_missing`."""
         store, key = self._store, self.args[index]
         text = store.string_for_write(key) if self._is_write else store.string(key)
-        self.is_missing = text is None
+        self.is_key_missing = text is None
         return text or b""
 
-    def read_string(self, index: int) -> Slice:
-        """Like `string`, but count a hit or miss even if the command is a write."""
+    def key_string_as_read(self, index: int) -> Slice:
+        """Like `key_string`, but count a hit or miss even if the command is a write."""
         text = self._store.string(self.args[index])
-        self.is_missing = text is None
+        self.is_key_missing = text is None
         return text or b""
 
     def string_size(self, index: int) -> int:
         """Return the length of a key's string, or 0 if the key is missing."""
-        return len(self.read_string(index))
+        return len(self.key_string_as_read(index))
 
-    def maybe_string(self, index: int) -> Slice:
-        """Like `read_string`, but treat a value of another type as missing."""
+    def key_string_ignoring_type(self, index: int) -> Slice:
+        """Like `key_string_as_read`, but treat a value of another type as missing."""
         text = self._store.get(self.args[index])
-        self.is_missing = type(text) is not bytes and type(text) is not bytearray
-        return b"" if self.is_missing else text
+        self.is_key_missing = type(text) is not bytes and type(text) is not bytearray
+        return b"" if self.is_key_missing else text
 
     def set_string(self, index: int, text: Slice, expire_at_ms: int, event: bytes) -> None:
         """Store a string that expires at `expire_at_ms`, which may also be `NEVER_EXPIRES` or
@@ -335,26 +338,26 @@ class Call:
             store.expire_at(key, expire_at_ms)
             store.effects.record_event(store.index, key, "g", b"expire")
 
-    def put_string(self, index: int, text: Slice, event: bytes) -> None:
+    def set_string_keep_ttl(self, index: int, text: Slice, event: bytes) -> None:
         """Store a string in an open key, preserving its TTL."""
         self._store.put(self.args[index], text)
         self._store.changed(self.args[index], "$", event)
 
-    def put_integer(self, index: int, number: int, event: bytes) -> None:
-        """Like `put_string`, but for an integer."""
-        self.put_string(index, b"%d" % number, event)
+    def set_integer_keep_ttl(self, index: int, number: int, event: bytes) -> None:
+        """Like `set_string_keep_ttl`, but for an integer."""
+        self.set_string_keep_ttl(index, b"%d" % number, event)
 
-    def check_length(self, size: int) -> None:
+    def check_string_length(self, size: int) -> None:
         """Raise CommandError if `size` exceeds the maximum string length."""
-        check_length(self.client, size)
+        check_string_length(self.client, size)
 
     def is_valid_length(self, size: int) -> bool:
         """Return whether `size` is within the maximum string length."""
         return bool(size <= self.client.context.config.proto_max_bulk_len)
 
-    def edit(self, index: int, old: Slice, size: int) -> Slice:
+    def editable_string(self, index: int, old: Slice, size: int) -> Slice:
         """Return an open key's string for use with `set_byte`, zero-padded to at least `size`."""
-        self._store.preserve_key(self.args[index])
+        self._store.save_key_before_change(self.args[index])
         text: Any = old
         if type(text) is not bytearray:
             text = bytearray(old)
@@ -364,18 +367,23 @@ class Call:
         edited: Slice = text
         return edited
 
-    def edited(self, index: int, event: bytes, count: int) -> None:
-        """Report changes to a string returned by `edit`. Growing it counts as a change."""
+    def record_string_edit(self, index: int, event: bytes, count: int) -> None:
+        """Report changes to a string returned by `editable_string`.
+
+        Growing it counts as a change.
+        """
         self._store.changed(self.args[index], "$", event, count)
 
     def append_string(self, index: int, old: Slice, more: Slice, event: bytes) -> None:
         """Append to the string of an open key."""
-        self._store.preserve_key(self.args[index])
+        self._store.save_key_before_change(self.args[index])
         value = self._store.stored(self.args[index])
         if type(value) is bytearray:
             value += more
         else:
-            self._store.put(self.args[index], more if self.is_missing else bytearray(old + more))
+            self._store.put(
+                self.args[index], more if self.is_key_missing else bytearray(old + more)
+            )
         self._store.changed(self.args[index], "$", event)
 
     def delete(self, index: int, event: bytes) -> bool:
@@ -383,7 +391,7 @@ class Call:
         store, key = self._store, self.args[index]
         value = store.lookup_no_touch(key)
         if value is None:
-            store.effects.on_missed_delete(store.index, key)
+            store.effects.on_delete_of_missing_key(store.index, key)
             return False
         store.delete(key)
         if type(value) is not bytes:
@@ -396,7 +404,7 @@ class Call:
         expire_at_ms = self._store.expiry(self.args[index])
         return NEVER_EXPIRES if expire_at_ms is None else int(expire_at_ms)
 
-    def expire_at(self, index: int, expire_at_ms: int, event: bytes) -> None:
+    def set_expiry(self, index: int, expire_at_ms: int, event: bytes) -> None:
         """Set the expiration time of an open key, or remove it with `NEVER_EXPIRES`."""
         store, key = self._store, self.args[index]
         if expire_at_ms == NEVER_EXPIRES:
@@ -410,54 +418,56 @@ class Call:
         store = self._store
         self._replies.append(b"+%b\r\n" % store._type_name(store.stored(self.args[index])))
 
-    def open(self, index: int, kind: type[T], letter: str) -> T:
+    def open_collection(self, index: int, kind: type[T], letter: str) -> T:
         """Return a key's collection, or an empty one if it is missing. Used by `list_at` etc.
 
         Two keys can be open at a time. `letter` is the class of the keyspace events.
         """
         key = self.args[index]
-        for opened in self._opened:
+        for opened in self._opened_keys:
             if opened.key == key and opened.value is not None:
                 found: T = opened.value
                 return found
         store = self._store
-        value = store.typed_for_write(key, kind) if self._is_write else store.typed(key, kind)
-        self.is_missing = value is None
+        value = store.typed_for_write(key, kind) if self._is_write else store.get_typed(key, kind)
+        self.is_key_missing = value is None
         if value is None:
             value = kind(limits=self.client.context.limits)  # type: ignore[call-arg]
-        self._opened.append(_OpenKey(key, value, letter, is_new=self.is_missing))
+        self._opened_keys.append(_OpenKey(key, value, letter, is_new=self.is_key_missing))
         return value  # type: ignore[no-any-return]
 
-    def changed(self, value: Any, event: bytes, count: int) -> None:
+    def record_change(self, value: Any, event: bytes, count: int) -> None:
         """Report that `count` elements have changed, and delete the key if it is now empty.
 
         The value must be reopened before further use.
         """
-        opened = next(each for each in self._opened if each.value is value)
+        opened = next(each for each in self._opened_keys if each.value is value)
         opened.value = None
         store, key = self._store, opened.key
         if len(value) or opened.letter == "t":
             if opened.is_new:
                 store.set(key, value)
             elif store.codec is not None:
-                store._on_opened(key)  # It may have shrunk enough to be compressed.
+                store._on_value_unpacked(key)  # It may have shrunk enough to be compressed.
             store.changed(key, opened.letter, event, count)
             return
         store.delete(key)
         store.changed(key, opened.letter, event, count)
         store.effects.record_event(store.index, key, "g", b"del")
 
-    def changed_ignoring_watch(self, index: int, event: bytes, count: int) -> None:
+    def record_change_ignoring_watch(self, index: int, event: bytes, count: int) -> None:
         """Report `count` changes, and optionally an event, without invalidating WATCH."""
         store, key = self._store, self.args[index]
         store.effects.dirty += count
         if count:
             store.record_modification(key)
-        store.remeasure(key)
+        store.update_collection_size(key)
         if event:
             store.effects.record_event(store.index, key, "t", event)
 
-    def replace(self, index: int, value: Any, letter: str, event: bytes, count: int = 1) -> None:
+    def store_collection(
+        self, index: int, value: Any, letter: str, event: bytes, count: int = 1
+    ) -> None:
         """Store a new, non-empty collection, replacing any existing value."""
         self._store.set(self.args[index], value)
         self._store.changed(self.args[index], letter, event, count)
@@ -466,24 +476,24 @@ class Call:
 
     def propagate_as(self, name: bytes, count: int) -> None:
         """Propagate another command instead of the request. Add its `count` arguments next."""
-        self._replacements.append([name])
+        self._commands_to_propagate.append([name])
 
     def propagate_arg(self, arg: Slice) -> None:
-        self._replacements[-1].append(arg)
+        self._commands_to_propagate[-1].append(arg)
 
     def propagate_literal(self, text: bytes) -> None:
-        self._replacements[-1].append(text)
+        self._commands_to_propagate[-1].append(text)
 
     def propagate_integer(self, number: int) -> None:
-        self._replacements[-1].append(b"%d" % number)
+        self._commands_to_propagate[-1].append(b"%d" % number)
 
     def propagate_number(self, number: float) -> None:
-        self._replacements[-1].append(format_double_shortest(number))
+        self._commands_to_propagate[-1].append(format_double_shortest(number))
 
     def finish(self) -> bytes:
         """Propagate any replacement commands and return the reply. Commands don't call this."""
-        if self._replacements:
-            self._store.effects.propagate_instead(self._store.index, *self._replacements)
+        if self._commands_to_propagate:
+            self._store.effects.propagate_instead(self._store.index, *self._commands_to_propagate)
         reply = b"".join(self._replies)
         limit: int = self.client.reply_limit_bytes
         return self.client.reject_oversized_reply() if limit and len(reply) > limit else reply

@@ -74,7 +74,7 @@ cdef class CoreCommand:
             replies.bounds.limit = client.reply_limit_bytes
             call.begin(client, slices, &replies)
             call.reset(count)
-            call.is_write, call.records_events = self.is_write, client.db.effects.observed
+            call.is_write, call.records_events = self.is_write, client.db.effects.has_consumers
             self.run(call)
             if call.has_replacements:
                 requests = decode_requests(&call.replacements, args)

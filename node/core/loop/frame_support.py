@@ -7,20 +7,20 @@ from ...resp.encoder import integer
 integer_reply: Final = integer
 
 
-def encode_arg(value: Any) -> bytes:
+def arg_to_bytes(value: Any) -> bytes:
     """Convert a string or number to a request argument."""
     return value if type(value) is bytes else str(value).encode()
 
 
-def monotonic_ns_of(session: Any) -> int:
+def session_monotonic_ns(session: Any) -> int:
     """Return the monotonic time in nanoseconds."""
     nanoseconds: int = session.context.timer()
     return nanoseconds
 
 
-def value_at(store: Any, key: bytes, may_change: bool) -> Any:
+def lookup_key_value(store: Any, key: bytes, may_change: bool) -> Any:
     """Return the value of a key, or None."""
-    return store.for_write(key) if may_change else store.get(key)
+    return store.get_for_write(key) if may_change else store.get(key)
 
 
 def decode_reply(reply: bytes, decoder: Any) -> Any:

@@ -8,37 +8,37 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ....slots.hashing import key_slot
-from ...errors import NO_SCRIPT, NUMKEYS_NEGATIVE, TOO_MANY_KEYS
+from ...errors import NO_SCRIPT, NUMKEYS_EXCEEDS_ARGS, NUMKEYS_NEGATIVE
 from ..call.call import parse_int_or_raise as bytes_to_int
 from ..state import EffectsBase
 from .frame_support import (
+    arg_to_bytes,
     decode_reply,
-    encode_arg,
     integer_reply,
-    monotonic_ns_of,
+    lookup_key_value,
+    session_monotonic_ns,
     try_nested_command,
     try_script_in_core,
-    value_at,
 )
 from .loop import Loop
 
 __all__ = [
     "ArgumentReader",
     "CachedScript",
-    "Caller",
     "EvalCommand",
     "ExecCommand",
-    "Frame",
+    "ExtensionFrame",
     "LuaState",
+    "ScriptLikeCommand",
     "ScriptState",
-    "ValueCommand",
-    "count_keys",
+    "SingleValueCommandBase",
     "encode_reply",
+    "parse_numkeys",
 ]
 
 #: `PropagationTarget.ALL`.
-_AUDIENCE_ALL: Final = 3
-_DIGEST_LENGTH: Final = 40
+_PROPAGATE_TO_ALL: Final = 3
+_SCRIPT_SHA_LENGTH: Final = 40
 #: Replies shorter than this can't exceed any output limit.
 _SHORT_REPLY_BYTES: Final = 16 * 1024
 #: Functions that take longer than this are logged.
@@ -57,9 +57,9 @@ class ScriptState:
     #: The digest of the script, or the name of the function.
     name: bytes
     #: The request that started it.
-    args: list[bytes]
+    request_args: list[bytes]
     #: The `Rules` for its commands, followed by the ones that the core reads directly.
-    rules: Any
+    command_rules: Any
     read_only: bool
     allows_any_slot: bool
     _allows_cross_slot: bool
@@ -68,25 +68,33 @@ class ScriptState:
     has_written: bool
     must_stop: bool
     #: Whether it was stopped by a shutdown, so its changes are not propagated.
-    is_abandoned: bool
+    is_stopped_by_shutdown: bool
     #: Whether it has run for longer than the busy threshold.
     is_over_time_limit: bool
     #: Whether ASKING preceded it.
     is_asking: bool
     #: In a cluster, the hash slot of its keys once that is known.
     slot: Any
-    _no_args: list[bytes]
+    _empty_args: list[bytes]
     _context: Any
     _gate: Any
 
     def __init__(self, context: Any, gate: Any) -> None:
-        self._context, self._gate, self._no_args = context, gate, []
-        self.session, self.name, self.args, self.rules, self.slot = None, b"", [], None, None
+        self._context, self._gate, self._empty_args = context, gate, []
+        self.session, self.name, self.request_args, self.command_rules, self.slot = (
+            None,
+            b"",
+            [],
+            None,
+            None,
+        )
         self.is_function = self.read_only = self.allows_any_slot = self.has_written = False
-        self.must_stop = self.is_abandoned = self.is_over_time_limit = self.is_asking = False
+        self.must_stop = self.is_stopped_by_shutdown = self.is_over_time_limit = self.is_asking = (
+            False
+        )
         self.started_ns, self._allows_cross_slot = 0, False
 
-    def begin(
+    def start_offset(
         self, session: SessionBase, name: bytes, args: list[bytes], rules: Any, first_key: int
     ) -> None:
         """Start a script. If `first_key` isn't 0, that argument may determine the slot."""
@@ -94,12 +102,12 @@ class ScriptState:
         if session.gated and gate.monitor is not None:
             # MONITOR must show the script before its commands, so the gate can't do this.
             gate.monitor(session, args)
-        if rules is not self.rules:
-            self.rules, self.read_only = rules, rules.read_only
+        if rules is not self.command_rules:
+            self.command_rules, self.read_only = rules, rules.read_only
             self._allows_cross_slot = rules.allow_cross_slot
-        self.session, self.name, self.args = session, name, args
+        self.session, self.name, self.request_args = session, name, args
         session.is_in_script = True
-        self.is_function = self.has_written = self.must_stop = self.is_abandoned = False
+        self.is_function = self.has_written = self.must_stop = self.is_stopped_by_shutdown = False
         if gate.route is None:
             self.allows_any_slot = True
         else:
@@ -115,8 +123,8 @@ class ScriptState:
         """End the script."""
         if self.session is not None:
             self.session.is_in_script = False
-        self.session, self.args = None, self._no_args
-        if self.is_over_time_limit or self.is_abandoned:
+        self.session, self.request_args = None, self._empty_args
+        if self.is_over_time_limit or self.is_stopped_by_shutdown:
             self.on_abnormal_end()
 
     def on_abnormal_end(self) -> None:
@@ -127,12 +135,12 @@ class ScriptState:
 class LuaState:
     """A Lua interpreter that runs either scripts or library functions."""
 
-    state: ScriptState
+    script_state: ScriptState
     #: The `ScriptCaller` of this state.
-    caller: Any
+    script_caller: Any
     #: The RESP2 encoder. Scripts receive RESP2 replies unless they request another version.
     encoder: Any
-    has_functions: bool
+    runs_library_functions: bool
 
     def evaluate(
         self,
@@ -148,22 +156,22 @@ class LuaState:
         `chunk` is the script's number, or the function. `keys` is the number of keys, which start
         at `words[3]` and are followed by the other arguments.
         """
-        state: ScriptState = self.state
+        state: ScriptState = self.script_state
         effects: EffectsBase = session.db.effects
         dirty: int = effects.dirty
         protocol: int = 2 if session.encoder is self.encoder else 3
         may_block: bool = session.may_block
         database, encoder = session.db, session.encoder
-        state.begin(session, name, args, rules, 3 if keys else 0)
-        state.is_function = self.has_functions
+        state.start_offset(session, name, args, rules, 3 if keys else 0)
+        state.is_function = self.runs_library_functions
         session.may_block, session.encoder = False, self.encoder
-        effects.depth += 1
+        effects.nesting_depth += 1
         try:
-            found = try_script_in_core(self.caller, chunk, protocol, args, keys)
+            found = try_script_in_core(self.script_caller, chunk, protocol, args, keys)
             reply = self.run_chunk(chunk, protocol, args, keys) if found is None else found
         finally:
-            effects.depth -= 1
-            effects.audience = _AUDIENCE_ALL
+            effects.nesting_depth -= 1
+            effects.propagation_target = _PROPAGATE_TO_ALL
             session.db, session.encoder, session.may_block = database, encoder, may_block
             state.end()
             propagate_nested_commands(session, dirty)
@@ -180,21 +188,21 @@ class CachedScript:
     sha: bytes
     #: The Lua state that contains the script, and the script's number in it.
     lua: LuaState
-    number: int
+    index_in_lua_state: int
     #: The rules for its commands, normally and when run by a read-only command.
-    rules: Any
-    read_only_rules: Any
+    command_rules: Any
+    read_only_permissions: Any
     #: Whether it declares no flags.
     has_no_flags: bool
     #: Set whenever the script is reused.
-    is_used: bool
+    is_recently_used: bool
 
 
-def count_keys(args: list[bytes]) -> int:
+def parse_numkeys(args: list[bytes]) -> int:
     """Return the validated key count of an EVAL-style request."""
     count: int = bytes_to_int(args[2])
     if count > len(args) - 3:
-        raise TOO_MANY_KEYS
+        raise NUMKEYS_EXCEEDS_ARGS
     if count < 0:
         raise NUMKEYS_NEGATIVE
     return count
@@ -204,16 +212,16 @@ class EvalCommand:
     """The implementation of EVAL and its variants."""
 
     #: The scripts keyed by the request's first argument, and the fallback for a cache miss.
-    known: dict[bytes, Any]
-    find: Callable[[bytes], Any]
+    cached_scripts: dict[bytes, Any]
+    find_uncached_script: Callable[[bytes], Any]
     #: Raises an error if the node's state doesn't allow the script to start.
-    check: Callable[[Any, Any], None]
+    check_can_start: Callable[[Any, Any], None]
     takes_digests: bool
     is_read_only: bool
 
-    def is_simple(self, arg: bytes) -> bool:
+    def is_cached_without_flags(self, arg: bytes) -> bool:
         """Return whether `arg` identifies a cached script that needs no special checks."""
-        script: CachedScript | None = self.known.get(arg)
+        script: CachedScript | None = self.cached_scripts.get(arg)
         return script is not None and script.has_no_flags
 
     def __call__(self, session: SessionBase, arguments: list[bytes]) -> bytes:
@@ -221,16 +229,16 @@ class EvalCommand:
 
     def run_script(self, session: SessionBase, args: list[bytes]) -> bytes:
         """Run a request; the compiled loop calls this directly."""
-        if self.takes_digests and len(args[1]) != _DIGEST_LENGTH:
+        if self.takes_digests and len(args[1]) != _SCRIPT_SHA_LENGTH:
             raise NO_SCRIPT
-        keys: int = count_keys(args)
-        script: CachedScript | None = self.known.get(args[1])
+        keys: int = parse_numkeys(args)
+        script: CachedScript | None = self.cached_scripts.get(args[1])
         if script is None:
-            script = self.find(args[1])
+            script = self.find_uncached_script(args[1])
         else:
-            script.is_used = True
+            script.is_recently_used = True
         if session.gated or not script.has_no_flags:
-            self.check(session, script)
+            self.check_can_start(session, script)
         rules = script.read_only_rules if self.is_read_only else script.rules
         return script.lua.evaluate(session, script.number, script.sha, args, keys, rules)
 
@@ -240,7 +248,7 @@ class ExecCommand:
 
     loop: Loop
     #: The general way to end a transaction. Returns whether it may run, or raises an error.
-    close: Callable[[Any], bool]
+    end_transaction: Callable[[Any], bool]
 
     def __call__(self, session: SessionBase, arguments: list[bytes]) -> bytes:
         queue: list[Any] | None = session.queue
@@ -248,15 +256,15 @@ class ExecCommand:
         dirty: int = effects.dirty
         if session.is_gated_only_by_multi and not (session.queue_broken or session.is_watching):
             session.queue, session.gated, session.is_gated_only_by_multi = None, False, False
-        elif not self.close(session):
+        elif not self.end_transaction(session):
             return session.encoder.null_array  # type: ignore[no-any-return]
         assert queue is not None
         session.may_block = False
-        effects.depth += 1
+        effects.nesting_depth += 1
         try:
-            return self.loop.run_queue(session, queue)
+            return self.loop.run_transaction(session, queue)
         finally:
-            effects.depth -= 1
+            effects.nesting_depth -= 1
             session.may_block = True
             propagate_nested_commands(session, dirty)
 
@@ -264,46 +272,46 @@ class ExecCommand:
 def propagate_nested_commands(session: SessionBase, dirty_before: int) -> None:
     """Propagate the commands that a request has run, instead of the request itself."""
     effects: EffectsBase = session.db.effects
-    if effects.observed and (effects.pending or effects.dirty != dirty_before):
+    if effects.has_consumers and (effects.has_pending_effects or effects.dirty != dirty_before):
         session.db.effects.propagate_instead(session.db.index)
 
 
-class Frame:
+class ExtensionFrame:
     """The state of the running extension function."""
 
     #: The calling client. It stays set after the command has finished.
     session: SessionBase | None
     function: Callable[..., Any] | None
     #: The sequence number of the current command. Nested commands share it.
-    number: int
+    command_number: int
     #: The number of a command that has timed out. It is aborted before or after its next call.
-    late: int
+    timed_out_command_number: int
     #: Whether the function has declared that it changed nothing.
-    is_unchanged: bool
+    has_declared_no_change: bool
     #: Whether it is in the middle of a `call`.
-    is_calling: bool
-    #: Whether the run time is being monitored. If not, `begin` calls `on_unmonitored`.
-    is_monitored: bool
+    is_in_nested_command: bool
+    #: Whether the run time is being monitored. If not, `start_offset` calls `on_unmonitored`.
+    is_run_time_monitored: bool
 
     def __init__(self) -> None:
         self.session = self.function = None
-        self.number = self.late = 0
-        self.is_unchanged = self.is_calling = False
-        self.is_monitored = True
+        self.command_number = self.timed_out_command_number = 0
+        self.has_declared_no_change = self.is_in_nested_command = False
+        self.is_run_time_monitored = True
 
-    def begin(self, session: SessionBase, function: Callable[..., Any]) -> int:
+    def start_offset(self, session: SessionBase, function: Callable[..., Any]) -> int:
         """Record the start of a function, and return the time in nanoseconds."""
         if self.function is None:
-            self.number += 1
-        self.session, self.function, self.is_calling = session, function, False
-        if not self.is_monitored:
+            self.command_number += 1
+        self.session, self.function, self.is_in_nested_command = session, function, False
+        if not self.is_run_time_monitored:
             self.on_unmonitored()
-        return monotonic_ns_of(session)
+        return session_monotonic_ns(session)
 
     def end(self, started_ns: int) -> None:
         """Record the end of the function, and report it if it was slow."""
         function, self.function = self.function, None
-        elapsed_ns: int = monotonic_ns_of(self.session) - started_ns
+        elapsed_ns: int = session_monotonic_ns(self.session) - started_ns
         if elapsed_ns > _SLOW_FUNCTION_NS and function is not None:
             self.on_slow(function, elapsed_ns)
 
@@ -315,22 +323,24 @@ class Frame:
         """Report a function that has blocked all clients for too long."""
         raise NotImplementedError
 
-    def encode_within_limits(self, session: SessionBase, result: Any, is_write: bool) -> bytes:
+    def encode_reply_within_limits(
+        self, session: SessionBase, result: Any, is_write: bool
+    ) -> bytes:
         """Encode a result that may exceed the client's output limit."""
         raise NotImplementedError
 
 
-def encode_reply(frame: Frame, session: SessionBase, result: Any, is_write: bool) -> bytes:
+def encode_reply(frame: ExtensionFrame, session: SessionBase, result: Any, is_write: bool) -> bytes:
     """Encode a function's return value as a reply."""
     reply: bytes
     if type(result) is bool:
-        reply = session.encoder.booleans[result]
+        reply = session.encoder.encoded_false_and_true[result]
     elif type(result) is int and result.bit_length() < 64:
         reply = integer_reply(result)
     elif result is None or (isinstance(result, bytes) and len(result) < _SHORT_REPLY_BYTES):
         reply = session.encoder.encode(result)
     else:
-        reply = frame.encode_within_limits(session, result, is_write)
+        reply = frame.encode_reply_within_limits(session, result, is_write)
     return reply
 
 
@@ -341,9 +351,9 @@ class ArgumentReader:
     of them. Otherwise, `parse` receives the request from index `first - 1` on.
     """
 
-    _first: int
+    _first_arg_index: int
     _converters: list[tuple[int, Callable[[bytes], Any]]]
-    _parse: Callable[[list[bytes]], list[Any]] | None
+    _custom_parser: Callable[[list[bytes]], list[Any]] | None
 
     def __init__(
         self,
@@ -351,41 +361,41 @@ class ArgumentReader:
         converters: list[tuple[int, Callable[[bytes], Any]]],
         parse: Callable[[list[bytes]], list[Any]] | None,
     ) -> None:
-        self._first, self._converters, self._parse = first, converters, parse
+        self._first_arg_index, self._converters, self._custom_parser = first, converters, parse
 
     def read(self, args: list[bytes]) -> list[Any]:
         """Return the function's arguments, or raise CommandError if one is invalid."""
-        if self._parse is not None:
-            return self._parse(args[self._first - 1 :])
+        if self._custom_parser is not None:
+            return self._custom_parser(args[self._first_arg_index - 1 :])
         # In the compiled core, a slice takes twice as long.
-        values: list[Any] = [args[index] for index in range(self._first, len(args))]
+        values: list[Any] = [args[index] for index in range(self._first_arg_index, len(args))]
         for position, convert in self._converters:
             values[position] = convert(values[position])
         return values
 
 
-class ValueCommand:
+class SingleValueCommandBase:
     """A command that calls a function with the value of its only key as first argument."""
 
-    #: `here.running` is the `Frame` of this thread.
-    here: Any
+    #: `here.running` is the `ExtensionFrame` of this thread.
+    thread_local: Any
     function: Callable[..., Any]
-    kind: Any
-    event: bytes
+    value_type: Any
+    keyspace_event: bytes
     #: Converts the arguments after the key.
-    reader: ArgumentReader
+    arg_reader: ArgumentReader
     is_write: bool
 
     def __call__(self, session: SessionBase, args: list[bytes]) -> bytes:
-        frame: Frame = self.here.running
+        frame: ExtensionFrame = self.thread_local.running
         database, key, function = session.db, args[1], self.function
-        frame.session, frame.is_unchanged = session, False
-        found = value = value_at(database, key, self.is_write)
-        if type(value) is not self.kind:
-            value = self.substitute_value(value)
-        arguments = self.reader.read(args)
+        frame.session, frame.has_declared_no_change = session, False
+        found = value = lookup_key_value(database, key, self.is_write)
+        if type(value) is not self.value_type:
+            value = self.value_if_missing_or_wrong_type(value)
+        arguments = self.arg_reader.read(args)
         arguments.insert(0, value)
-        started_ns: int = frame.begin(session, function)
+        started_ns: int = frame.start_offset(session, function)
         try:
             result = function(*arguments)
         except Exception as failure:
@@ -394,13 +404,13 @@ class ValueCommand:
             raise
         finally:
             frame.end(started_ns)
-        if self.is_write and not frame.is_unchanged and value is not None:
+        if self.is_write and not frame.has_declared_no_change and value is not None:
             if found is None:
                 database.set(key, value)
-            database.changed(key, "d", self.event)
+            database.changed(key, "d", self.keyspace_event)
         return encode_reply(frame, session, result, self.is_write)
 
-    def substitute_value(self, found: Any) -> Any:
+    def value_if_missing_or_wrong_type(self, found: Any) -> Any:
         """Return the value to pass if the key is missing or holds another type."""
         raise NotImplementedError
 
@@ -409,83 +419,90 @@ class ValueCommand:
         raise NotImplementedError
 
 
-class Caller:
+class ScriptLikeCommand:
     """A command whose function runs other commands, like a script, by calling this object."""
 
-    here: Any
+    thread_local: Any
     loop: Loop
-    state: ScriptState
+    script_state: ScriptState
     function: Callable[..., Any]
-    reader: ArgumentReader
-    rules: Any
+    arg_reader: ArgumentReader
+    command_rules: Any
     first_key: int
     #: Used to encode the replies of nested commands and decode them into Python values.
     encoder: Any
     decoder: Any
-    _frame: Frame
+    _frame: ExtensionFrame
 
-    def serve(self, session: SessionBase, args: list[bytes]) -> bytes:
+    def run_function(self, session: SessionBase, args: list[bytes]) -> bytes:
         """Run the function to completion and return its reply."""
-        arguments = self.reader.read(args)
+        arguments = self.arg_reader.read(args)
         arguments.insert(0, self)
-        before = self.enter(session, args)
+        before = self.begin_nested_calls(session, args)
         try:
             result = self.function(*arguments)
-            return encode_reply(self._frame, session, result, not self.rules.read_only)
+            return encode_reply(self._frame, session, result, not self.command_rules.read_only)
         finally:
-            self.leave(session, before)
+            self.end_nested_calls(session, before)
 
-    def enter(self, session: SessionBase, args: list[bytes]) -> tuple[Any, ...]:
-        """Start a section in which the function can call commands. Return the state for `leave`."""
-        self._frame = self.here.running
+    def begin_nested_calls(self, session: SessionBase, args: list[bytes]) -> tuple[Any, ...]:
+        """Start a section in which the function can call commands.
+
+        Return the state for `end_nested_calls`.
+        """
+        self._frame = self.thread_local.running
         # A script may have called this command.
-        is_outermost = self.state.session is None
+        is_outermost = self.script_state.session is None
         if is_outermost:
-            self.state.begin(session, args[0], args, self.rules, self.first_key)
+            self.script_state.start_offset(
+                session, args[0], args, self.command_rules, self.first_key
+            )
         may_block, session.may_block = session.may_block, False
         session.db.effects.depth += 1
         return session.db, may_block, is_outermost, self._frame.begin(session, self.function)
 
-    def leave(self, session: SessionBase, before: tuple[Any, ...]) -> None:
+    def end_nested_calls(self, session: SessionBase, before: tuple[Any, ...]) -> None:
         """End the section, and propagate its commands instead of the request."""
         session.db, session.may_block, is_outermost, started_ns = before
         self._frame.end(started_ns)
         session.db.effects.depth -= 1
         if is_outermost:
-            self.state.end()
-        if session.db.effects.observed:
+            self.script_state.end()
+        if session.db.effects.has_consumers:
             session.db.effects.propagate_instead(session.db.index)
 
     def __call__(self, *arguments: bytes | str | float) -> Any:
-        session: SessionBase = self.state.session
+        session: SessionBase = self.script_state.session
         assert session is not None, "`call` works only while the command runs"
-        frame: Frame = self._frame
-        if frame.late == frame.number:
-            self.on_timeout()
-        args = [encode_arg(arg) for arg in arguments]
+        frame: ExtensionFrame = self._frame
+        if frame.timed_out_command_number == frame.command_number:
+            self.raise_timeout()
+        args = [arg_to_bytes(arg) for arg in arguments]
         # Save the frame's state, because the nested command may be an extension's too.
         function, encoder = frame.function, session.encoder
-        session.encoder, frame.is_calling = self.encoder, True
+        session.encoder, frame.is_in_nested_command = self.encoder, True
         try:
-            reply = try_nested_command(self.loop, self.state, args) or self.run_checked(args)
+            reply = try_nested_command(
+                self.loop, self.script_state, args
+            ) or self.run_nested_in_python(args)
         finally:
             session.encoder = encoder
-            frame.session, frame.function, frame.is_calling = session, function, False
-        if frame.late == frame.number:
-            self.on_timeout()
+            frame.session, frame.function, frame.is_in_nested_command = session, function, False
+        if frame.timed_out_command_number == frame.command_number:
+            self.raise_timeout()
         result = decode_reply(reply, self.decoder)
         if isinstance(result, Exception):
-            self.on_error(str(result))
+            self.raise_error_reply(str(result))
         return result
 
-    def run_checked(self, args: list[bytes]) -> bytes:
+    def run_nested_in_python(self, args: list[bytes]) -> bytes:
         """Run a command that the loop cannot run, and return its reply."""
         raise NotImplementedError
 
-    def on_timeout(self) -> None:
+    def raise_timeout(self) -> None:
         """Raise an exception, because the function has taken too long."""
         raise NotImplementedError
 
-    def on_error(self, text: str) -> None:
+    def raise_error_reply(self, text: str) -> None:
         """Raise an exception for an error reply."""
         raise NotImplementedError

@@ -10,7 +10,7 @@ from cpython.list cimport PyList_GetItem
 cdef enum:
     KEY_TABLE_BITS = 16
 
-cdef int64_t ALL_WRITES = _ALL_WRITES
+cdef int64_t DEPENDS_ON_ALL_WRITES = _ALL_WRITES
 cdef uint64_t HASH_MULTIPLIER = 0x9E3779B97F4A7C15u
 
 
@@ -61,7 +61,7 @@ cdef class HeldReplies:
     cdef list passes
     cdef int64_t newest, last_released_pass
     #: The replication offset after the last pass, and the offset up to which writes are safe.
-    cdef readonly int64_t end
+    cdef readonly int64_t end_offset
     cdef int64_t safe
     # The earliest pass that any reply of the current pass may wait for.
     cdef int64_t min_required
@@ -85,7 +85,7 @@ cdef class HeldReplies:
             [len(waiting.clients) + len(waiting.python_replies or []) for waiting in self.passes])
 
     @property
-    def is_due(self):
+    def has_released_replies(self):
         """Whether `take` would return anything."""
         return self._is_due()
 
@@ -106,13 +106,13 @@ cdef class HeldReplies:
         if index <= 0 or (found.run == NULL and command.first_key < 0):
             if command.is_write:
                 self.all_keys_pass = current
-            client.required_pass = ALL_WRITES
+            client.reply_depends_on_pass = DEPENDS_ON_ALL_WRITES
             return 0
         shown = self.all_keys_pass
         while index <= last and index < count:
             shown = max(shown, self.track_key(&loop.args[index], command.is_write))
             index += step
-        client.required_pass = max(client.required_pass, shown)
+        client.reply_depends_on_pass = max(client.reply_depends_on_pass, shown)
         return 0
 
     cdef inline int64_t *entry_for(self, Slice *key) noexcept:
@@ -139,13 +139,13 @@ cdef class HeldReplies:
 
     # --- holding ----------------------------------------------------------------------------------
 
-    def end_pass(self):
+    def offsets_at_pass_end(self):
         """Ask the guard which offset the replies of this pass must wait for."""
         cdef int64_t end, min_required
         cdef WritingPass waiting
-        end, min_required = self.guard.end_pass()
-        if end > self.end:
-            self.end = end
+        end, min_required = self.guard.offsets_at_pass_end()
+        if end > self.end_offset:
+            self.end_offset = end
             self.newest += 1
             if end <= self.safe and not self.passes:
                 self.last_released_pass = self.newest
@@ -160,11 +160,11 @@ cdef class HeldReplies:
 
     cdef inline int64_t required_pass_for(self, SessionBase client) noexcept:
         """Return the pass that the client's next reply must wait for."""
-        if client.required_pass:
+        if client.reply_depends_on_pass:
             client.held_reply_pass = max(
                 client.held_reply_pass,
-                max(self.min_required, min(client.required_pass, self.newest)))
-            client.required_pass = 0
+                max(self.min_required, min(client.reply_depends_on_pass, self.newest)))
+            client.reply_depends_on_pass = 0
         return client.held_reply_pass
 
     cdef bint hold(self, SessionBase client, const char *reply, size_t size) except -1:
@@ -176,7 +176,7 @@ cdef class HeldReplies:
         (<WritingPass>self.passes[number - self.last_released_pass - 1]).add(client, reply, size)
         return True
 
-    def keep(self, SessionBase client, bytes reply not None):
+    def hold_if_unsafe(self, SessionBase client, bytes reply not None):
         """Like `hold`, but for a reply that Python must send."""
         cdef int64_t number = self.required_pass_for(client)
         cdef WritingPass waiting
@@ -191,10 +191,10 @@ cdef class HeldReplies:
 
     # --- releasing --------------------------------------------------------------------------------
 
-    def release(self, int64_t safe):
+    def release_up_to(self, int64_t safe):
         """Mark the replication stream as safe up to the offset `safe`."""
         self.safe = max(self.safe, safe)
-        if self.lone_pass_end_ns and self.safe >= self.end:
+        if self.lone_pass_end_ns and self.safe >= self.end_offset:
             self.lone_pass_end_ns, self.lone_pass_wait_ns = 0, now_ns() - self.lone_pass_end_ns
 
     cdef int send(self, Loop loop, list unsent) except -1:
@@ -218,7 +218,7 @@ cdef class HeldReplies:
             self.last_released_pass += 1
         return 0
 
-    def take(self):
+    def take_released(self):
         """Remove and return the released replies, concatenated per client."""
         cdef SessionBase client
         cdef dict free = {}
@@ -229,7 +229,7 @@ cdef class HeldReplies:
             self.last_released_pass += 1
         return [(client, b"".join(replies)) for client, replies in free.items()]
 
-    def forget(self):
+    def discard_all(self):
         """Drop all replies, because their connections are being closed."""
         self.last_released_pass = self.newest
         self.passes.clear()

@@ -7,7 +7,7 @@ cdef enum:
 
 cdef bint try_fast_key_read(Loop loop, SessionBase client, const char *data, size_t size) except -1:
     """Answer a non-RESP request if it is a simple key read. Return whether it was."""
-    cdef bytes before = client.shortcut[0], after = client.shortcut[1]
+    cdef bytes before = client.non_resp_read_fast_path[0], after = client.non_resp_read_fast_path[1]
     cdef const char *key = data + PyBytes_GET_SIZE(before)
     cdef ssize_t key_bytes = size - PyBytes_GET_SIZE(before) - PyBytes_GET_SIZE(after)
     cdef size_t start = loop.replies.size
@@ -40,7 +40,7 @@ cdef bint try_fast_key_read(Loop loop, SessionBase client, const char *data, siz
     loop._run(client, text, request.size)
     replies = PyBytes_FromStringAndSize(loop.replies.at + start, loop.replies.size - start)
     loop.replies.size = start
-    response = client.shortcut[2](replies)
+    response = client.non_resp_read_fast_path[2](replies)
     if response is None:
         return False
     loop._reply(client, response)

@@ -205,7 +205,7 @@ cdef class IoThreads:
         cdef int index, turn, count = <int>len(loop.clients_with_replies)
         cdef size_t start
         self.turn.sent_count = 0
-        if loop.held is not None:
+        if loop.held_replies is not None:
             # The loop has started holding replies back (see `held_replies.py`) since the last turn,
             # so the main thread must send these replies.
             loop.first = 0
@@ -387,15 +387,15 @@ cdef int serve_in_turns(
         count = 0
         if is_over:
             continue
-        if loop.clients_with_replies or plane.awake:
+        if loop.clients_with_replies or plane.clients_with_output:
             loop._prepare_send(plane, clients, loop.unsent)
-        if (loop.unhandled_events or loop.unfinished or loop.unsent or plane.awake
-                or plane.is_interrupted
-                or now_ns() >= deadline_ns or loop.held is not None
-                or (plane.is_idle and loop.has_called_python)):
+        if (loop.unhandled_events or loop.unfinished or loop.unsent or plane.clients_with_output
+                or plane.must_return_to_scheduler
+                or now_ns() >= deadline_ns or loop.held_replies is not None
+                or (plane.is_waiting_for_trio and loop.has_called_python)):
             is_over = True
         else:
-            loop.passes += 1
+            loop.pass_count += 1
             count = loop._wait(plane, 0)
             loop._refresh_clock()
             if loop._was_suspended() or not loop._should_use_threads(

@@ -105,14 +105,14 @@ cdef class Loop(Requests):
     cdef char arrived[LONG_READ_BYTES]
     # The work to hand back to Python after this pass. See `PendingWork` in `loop.py`.
     cdef list unhandled_events, unfinished, unsent
-    cdef public list samples
+    cdef public list hot_key_samples
     cdef int reads_until_sample
     # The encoder for the current client's protocol, and its null reply.
     cdef object encoder
     cdef const char *null
     cdef size_t null_size
     #: The number of input bytes that the last `run` didn't consume.
-    cdef readonly size_t rest
+    cdef readonly size_t unconsumed_bytes
     cdef epoll_event events[EVENTS_MAX]
     cdef Buffer replies
     # The clients with replies in the buffer, and each reply's end offset. The first reply starts at
@@ -125,18 +125,19 @@ cdef class Loop(Requests):
     # Whether requests are being executed, in which case the reply buffer must not be cleared.
     cdef bint is_running
     #: Set while replies are held.
-    cdef public HeldReplies held
+    cdef public HeldReplies held_replies
     # The I/O threads, or None without `io-threads`.
     cdef IoThreads threads
     #: I/O statistics for `read` and `send`.
-    cdef public int64_t reads, writes, input_bytes, output_bytes, passes
+    cdef public int64_t read_count, writes, input_bytes, output_bytes, pass_count
     #: How many batches of requests have run, and how many requests they contained.
-    cdef public int64_t pipelines, pipelined_requests
+    cdef public int64_t pipeline_count, pipelined_requests
 
     def __init__(self, ClockBase clock, EffectsBase effects, MemoryBudget budget, owner):
         self.call = Call.__new__(Call)
         self.clock, self.effects, self.budget, self.owner = clock, effects, budget, owner
-        self.commands, self.writers, self.clients_with_replies, self.samples = [], [], [], []
+        self.commands, self.writers, self.clients_with_replies, self.hot_key_samples = (
+            [], [], [], [])
         self.unhandled_events, self.unfinished, self.unsent = [], [], []
 
     def __dealloc__(self):
@@ -157,8 +158,8 @@ cdef class Loop(Requests):
             if size <= 1:
                 break
             keys[count] = self.args[3 if size > 3 and is_like_eval(self.args[0]) else 1]
-            if self.held is not None:
-                prefetch(self.held.entry_for(&keys[count]))
+            if self.held_replies is not None:
+                prefetch(self.held_replies.entry_for(&keys[count]))
             count += 1
         if count > 1:
             store.prefetch_keys(keys, count, 1)
@@ -174,7 +175,7 @@ cdef class Loop(Requests):
         cdef bint was_running = self.is_running
         self.is_running = True
         try:
-            self.rest = size - self._run(client, PyBytes_AS_STRING(data), size, limit)
+            self.unconsumed_bytes = size - self._run(client, PyBytes_AS_STRING(data), size, limit)
             self._propagate_changes()
             return PyBytes_FromStringAndSize(self.replies.at + start, self.replies.size - start)
         finally:
@@ -189,7 +190,7 @@ cdef class Loop(Requests):
         cdef int64_t earlier_requests = client.request_count
         cdef size_t done = self._run_requests(client, data, size, limit)
         if client.request_count > earlier_requests:
-            self.pipelines += 1
+            self.pipeline_count += 1
             self.pipelined_requests += client.request_count - earlier_requests
         return done
 
@@ -249,12 +250,12 @@ cdef class Loop(Requests):
                 before, began = self.replies.size, now_ns()
             outcome = self._try_in_core(client, found, command, count)
             # The core declined, and the Python function can't be called without the gate.
-            if outcome == NOT_RUN and count > command.direct_max_args and found.run != NULL:
+            if outcome == NOT_RUN and count > command.ungated_max_args and found.run != NULL:
                 if not self._run_in_python(client, count):
                     break
                 continue
             # Potentially slow commands are timed individually, for the slow log.
-            if outcome == NOT_RUN and count > command.fast_max_args:
+            if outcome == NOT_RUN and count > command.untimed_max_args:
                 if calls:
                     started = count_calls(command, started, calls)
                 may_continue = self._call_timed(client, command, count, started)
@@ -268,7 +269,7 @@ cdef class Loop(Requests):
             # Buffer writes made in the core for the replicas and the AOF.
             if outcome > READ and self.effects.has_stream_consumers:
                 self._buffer_change(client, outcome, start, at - start)
-            if count > command.fast_max_args and calls and found.run != NULL:
+            if count > command.untimed_max_args and calls and found.run != NULL:
                 started, calls = self._count_slow(client, command, count, started, calls), 0
             if slot != SLOT_COUNT and self.slot_usage is not None:
                 self._count_slot_usage(
@@ -284,7 +285,7 @@ cdef class Loop(Requests):
         Quorum ACKs, queued commands and simple EXECs are handled here. All others go to Python.
         """
         cdef CommandBase command
-        if client.on_ack is not None and count == 3 and self._handle_ack(client):
+        if client.on_durable_ack is not None and count == 3 and self._handle_ack(client):
             return self._reply(client, b"")
         if client.is_gated_only_by_multi and found != NULL:
             command = <CommandBase>found.command
@@ -302,10 +303,10 @@ cdef class Loop(Requests):
 
         If replies are held, also record which writes the reply depends on.
         """
-        if self.held is not None and command.accesses_data and count >= command.min_args:
-            self.held.track_keys(self, client, found, count)
+        if self.held_replies is not None and command.accesses_data and count >= command.min_args:
+            self.held_replies.track_keys(self, client, found, count)
         if not (can_skip_gate(self, client, command, count, MEMORY_CHECK)  # Evict keys instead.
-                and (count <= command.direct_max_args or found.run != NULL
+                and (count <= command.ungated_max_args or found.run != NULL
                 or self._is_simple_script(command))
                 and (not self.budget._is_exceeded() or self._evict(client.db))):
             return False
@@ -351,7 +352,7 @@ cdef class Loop(Requests):
         cdef ReplyLimits outer = self.replies.bounds
         cdef size_t start = self.replies.size
         self.replies.bounds.start, self.replies.bounds.is_exceeded = start, False
-        self.replies.bounds.enough = start + client.turn_bytes + 1
+        self.replies.bounds.enough = start + client.reply_bytes_per_turn_max + 1
         self.replies.bounds.limit = start + limit if limit else 0
         return outer
 
@@ -361,7 +362,7 @@ cdef class Loop(Requests):
             self.replies.size = self.replies.bounds.start
         self.replies.bounds = outer
         if is_exceeded:
-            self.owner.on_flood(client)
+            self.owner.on_output_limit_exceeded(client)
         return 0
 
     cdef inline int _use_client(self, SessionBase client) except -1:
@@ -384,20 +385,21 @@ cdef class Loop(Requests):
         cdef MemoryBudget budget = self.budget
         cdef EntryRef victim
         cdef int count
-        if (budget.order < 0 or budget.used_bytes != store.used_bytes or store.is_replica
-                or self.effects.wants_events or self.effects.wants_all
+        if (budget.eviction_order < 0 or budget.used_bytes != store.used_bytes or store.is_replica
+                or self.effects.wants_events or self.effects.wants_full_effects
                 or budget._is_fragmented() or HEAP.is_out_of_memory
-                or (store.codec is not None and store.codec.raw_bytes > store.codec.raw_max_bytes)):
+                or (store.codec is not None and store.codec.uncompressed_written_bytes > store.codec.uncompressed_written_max_bytes)):
             return False
         for count in range(EVICTIONS_PER_REQUEST_MAX):
-            victim = store.choose_victim(budget.order, budget.only_volatile, budget.samples)
+            victim = store.choose_victim(
+                budget.eviction_order, budget.only_volatile, budget.eviction_samples)
             if victim.entry == NULL or victim.entry.shape & OBJECT:
                 return False
             if self.effects.has_stream_consumers:
                 add(&self.changes, b"*2\r\n$3\r\nDEL\r\n", 13)
                 add_bulk(&self.changes, key_of(victim.entry), key_size(victim.entry))
-            if self.held is not None:
-                self.held.all_keys_pass = self.held.newest + 1
+            if self.held_replies is not None:
+                self.held_replies.all_keys_pass = self.held_replies.newest + 1
             store.drop(&victim, True)
             budget.evicted_count += 1
             if budget.used_bytes <= budget.limit_bytes:
@@ -412,7 +414,7 @@ cdef class Loop(Requests):
             self.changes.size, self.has_touched_keys = 0, False
             writers, self.writers = self.writers, []
             had_untracked_writes = self.effects.has_untracked_writes
-            self.owner.on_changes(writers, self.changed, data)
+            self.owner.propagate_core_commands(writers, self.changed, data)
             self.effects.has_untracked_writes = had_untracked_writes
         return 0
 
@@ -430,7 +432,7 @@ cdef class Loop(Requests):
         """Let Python check and run a request."""
         self.has_called_python = True
         self._propagate_changes()
-        reply = self.owner.run_one(client, self._arguments(count))
+        reply = self.owner.run_request(client, self._arguments(count))
         self._advance_clock(now_ns())
         return self._reply(client, reply)
 
@@ -466,23 +468,24 @@ cdef class Loop(Requests):
         # Scripts, value commands and EXEC can only wake a task by having effects or by calling back
         # into Python, and both of those set `has_called_python`.
         cdef bint is_script = type(command.function) is EvalCommand
-        if not (is_script or isinstance(command.function, (ValueCommand, ExecCommand))):
+        if not (is_script or isinstance(command.function, (SingleValueCommandBase, ExecCommand))):
             self.has_called_python = True
         if command.accesses_data:
-            client.required_pass = ALL_WRITES
+            client.reply_depends_on_pass = DEPENDS_ON_ALL_WRITES
         try:
             reply = ((<EvalCommand>command.function).run_script_in_c(client, args) if is_script
                      else command.function(client, args))
         except Exception as failure:
             reply = self.owner.on_failure(client, command, args, failure)
-        if self.effects.observed and (self.effects.pending or self.effects.dirty != dirty):
+        if self.effects.has_consumers and (
+                self.effects.has_pending_effects or self.effects.dirty != dirty):
             self.has_called_python = True
             self.owner.on_effects(client, args, dirty)
         if command.is_exec and client.gated:
-            reply = self.owner.on_reply(client, reply)
+            reply = self.owner.output_after_transaction(client, reply)
         return self._reply(client, reply)
 
-    def replay(self, SessionBase client, bytes data not None, size_t start):
+    def replay_replication_stream(self, SessionBase client, bytes data not None, size_t start):
         """Replay already validated writes. Return the offset of the first that needs Python."""
         return start + replay_writes(self, client, PyBytes_AS_STRING(data) + start,
                                      PyBytes_GET_SIZE(data) - start)
@@ -493,7 +496,7 @@ cdef class Loop(Requests):
         """Return a `ScriptCaller`, which runs scripts and their commands in one Lua state."""
         return ScriptCaller(self, state, calls, owner)
 
-    def run_queue(self, SessionBase client, list queue not None):
+    def run_transaction(self, SessionBase client, list queue not None):
         """Run the requests of a transaction, and return the array of their replies."""
         cdef size_t start = self.replies.size
         # Computing `reply_room` costs as much as a small transaction, so skip it if the current
@@ -536,11 +539,11 @@ cdef class Loop(Requests):
         cdef int count
         while True:
             count = 0
-            if (self.held is not None and self.held.lone_pass_end_ns
-                    and self.held.lone_pass_wait_ns < LONE_WRITE_NS):
+            if (self.held_replies is not None and self.held_replies.lone_pass_end_ns
+                    and self.held_replies.lone_pass_wait_ns < LONE_WRITE_NS):
                 # A lone write is about to be acknowledged. Sleeping and waking up would cost as
                 # much CPU time as polling, and would add latency.
-                count = self._poll_until(plane, self.held.lone_pass_end_ns + LONE_WRITE_NS)
+                count = self._poll_until(plane, self.held_replies.lone_pass_end_ns + LONE_WRITE_NS)
             if 0 < wait_ns <= BUSY_POLL_MAX_NS:
                 count = count or self._poll_until(plane, min(now + wait_ns, deadline_ns))
                 count = count or self._wait(plane, 0)
@@ -558,20 +561,21 @@ cdef class Loop(Requests):
                 self._read_ready(count, clients, plane)
             # If Python has work to do in this pass, it sends the replies afterward.
             if not self.unhandled_events and not self.unfinished and (
-                    self.clients_with_replies or plane.awake
-                    or (self.held is not None and self.held._is_due())):
+                    self.clients_with_replies or plane.clients_with_output
+                    or (self.held_replies is not None and self.held_replies._is_due())):
                 self._prepare_send(plane, clients, self.unsent)
                 if self._should_use_threads(<int>len(self.clients_with_replies)):
                     self.threads.send(self)
                 else:
                     self._send(self.unsent)
             now = now_ns()
-            if (self.unhandled_events or self.unfinished or self.unsent or plane.awake
-                    or plane.is_interrupted
-                    or now >= deadline_ns or (self.held is not None and self.held._is_due())
-                    or (plane.is_idle and self.has_called_python)):
+            if (self.unhandled_events or self.unfinished or self.unsent or plane.clients_with_output
+                    or plane.must_return_to_scheduler
+                    or now >= deadline_ns
+                    or (self.held_replies is not None and self.held_replies._is_due())
+                    or (plane.is_waiting_for_trio and self.has_called_python)):
                 return True
-            self.passes += 1
+            self.pass_count += 1
 
     cdef int _read_ready(self, int count, list clients, DataPlaneBase plane=None) except -1:
         """Read and run the requests of the sockets with events.
@@ -601,7 +605,8 @@ cdef class Loop(Requests):
         Otherwise, large values would leave the CPU cache before they are sent, and the buffer would
         be allocated and freed in every pass.
         """
-        if not (plane.before_sending is not None or self.held is not None or plane.awake
+        if not (plane.before_sending_replies is not None or self.held_replies is not None
+                or plane.clients_with_output
                 or self.changes.size or self.has_touched_keys or self.unhandled_events
                 or self.unfinished):
             # No request is running between two clients, so `_send` may clear and free the buffer.
@@ -611,23 +616,23 @@ cdef class Loop(Requests):
         return 0
 
     cdef inline void _refresh_clock(self) noexcept:
-        if self.clock.is_embedded:
+        if self.clock.reads_time_through_python:
             self.clock.catch_up()
         else:
-            self.clock.now_ms = unix_time_ns() // 1000000 + self.clock.ahead_ms
+            self.clock.now_ms = unix_time_ns() // 1000000 + self.clock.advanced_by_ms
         self.clock.monotonic_ms = now_ns() // 1000000
 
     cdef inline void _advance_clock(self, int64_t monotonic_ns) noexcept:
         """Like `RequestRunner._advance_clock`, but read the system clock at most once per ms."""
         cdef int64_t unix_ns
         if (monotonic_ns >= self.next_ms_ns and self.clock.is_system_clock
-                and not self.effects.depth):
-            if self.clock.is_embedded:
+                and not self.effects.nesting_depth):
+            if self.clock.reads_time_through_python:
                 self.clock.catch_up()
                 self.next_ms_ns = monotonic_ns + 1000000 - monotonic_ns % 1000000
                 return
             unix_ns = unix_time_ns()
-            self.clock.now_ms = unix_ns // 1000000 + self.clock.ahead_ms
+            self.clock.now_ms = unix_ns // 1000000 + self.clock.advanced_by_ms
             self.next_ms_ns = monotonic_ns + 1000000 - unix_ns % 1000000
 
     cdef inline bint _was_suspended(self) noexcept:
@@ -643,7 +648,7 @@ cdef class Loop(Requests):
         self.unhandled_events, self.unfinished, self.unsent = [], [], []
         return taken
 
-    def settle(self, SessionBase busy not None):
+    def take_pending_work(self, SessionBase busy not None):
         """Hand over this pass's pending work before a command of `busy` serves other clients."""
         if self.threads is not None:
             self.threads.hand_to_python(self, busy)
@@ -677,21 +682,23 @@ cdef class Loop(Requests):
     cdef int _serve_one(self, SessionBase client, const char *data, size_t size) except -1:
         """Execute the input received from a client."""
         cdef size_t start = self.replies.size, done
-        self.reads += 1
+        self.read_count += 1
         count_input_bytes(size)
         self.input_bytes += size
         client.received_bytes += size
         self.reads_until_sample -= 1
-        if self.reads_until_sample < 0 and client.on_ack is None:
-            self.reads_until_sample = SAMPLED_READS - 1
-            self.samples.append(PyBytes_FromStringAndSize(data, min(size, SAMPLE_BYTES)))
-        client.last_request_ms = self.clock.now_ms - self.clock.shift_ms
-        if client.translate is None:
+        if self.reads_until_sample < 0 and client.on_durable_ack is None:
+            self.reads_until_sample = READS_PER_HOT_KEY_SAMPLE - 1
+            self.hot_key_samples.append(
+                PyBytes_FromStringAndSize(data, min(size, HOT_KEY_SAMPLE_BYTES)))
+        client.last_request_ms = self.clock.now_ms - self.clock.test_time_shift_ms
+        if client.non_resp_handler is None:
             done = self._run(client, data, size)
         else:
             done = size
-            if client.shortcut is None or not try_fast_key_read(self, client, data, size):
-                self._reply(client, client.translate(
+            if client.non_resp_read_fast_path is None or not try_fast_key_read(
+                    self, client, data, size):
+                self._reply(client, client.non_resp_handler(
                     client, PyBytes_FromStringAndSize(data, size)))
         if done < size or client.outbox or client.state >= DRAINING:
             reply = PyBytes_FromStringAndSize(self.replies.at + start, self.replies.size - start)
@@ -713,10 +720,10 @@ cdef class Loop(Requests):
     cdef int _wait(self, DataPlaneBase plane, int64_t wait_ns) except -1:
         """Wait for socket events and return their number."""
         cdef int count, wait_ms = <int>((wait_ns + 999999) // 1000000)
-        if plane.epoll < 0:
+        if plane.epoll_fd < 0:
             return self._copy_events(plane.poll(wait_ns / 1e9))
         with nogil:
-            count = epoll_wait(plane.epoll, self.events, EVENTS_MAX, wait_ms)
+            count = epoll_wait(plane.epoll_fd, self.events, EVENTS_MAX, wait_ms)
         if count < 0 and errno != EINTR:
             PyErr_SetFromErrno(OSError)
         PyErr_CheckSignals()
@@ -745,7 +752,7 @@ cdef class Loop(Requests):
                     or client.outbox or client.has_partial_request or client.is_handed_to_python
                     or client.held_reply_bytes > HELD_REPLY_MAX_BYTES)
 
-    def use_threads(self, int count, int enough):
+    def start_io_threads(self, int count, int enough):
         """Start `count` I/O threads, which `serve` uses when `enough` clients are ready."""
         self.threads = None
         if count:
@@ -753,7 +760,7 @@ cdef class Loop(Requests):
             if not self.threads.count:
                 self.threads = None  # The system refused to create any.
 
-    def pause(self):
+    def pause_io_threads(self):
         """Wait until no I/O thread is using a socket. This may be called during a pass."""
         if self.threads is not None:
             self.threads.wait()
@@ -770,7 +777,8 @@ cdef class Loop(Requests):
 
     cdef inline bint _should_use_threads(self, int count) noexcept:
         """Return whether to use the I/O threads for this many clients."""
-        return self.threads is not None and count >= self.threads.enough and self.held is None
+        return (
+            self.threads is not None and count >= self.threads.enough and self.held_replies is None)
 
     # --- replies ----------------------------------------------------------------------------------
 
@@ -784,7 +792,7 @@ cdef class Loop(Requests):
         """Whether any reply of this pass depends on data, and so may have to be held."""
         cdef SessionBase client
         for client in self.clients_with_replies:
-            if client.required_pass:
+            if client.reply_depends_on_pass:
                 return True
         return False
 
@@ -809,15 +817,17 @@ cdef class Loop(Requests):
 
     cdef int _prepare_send(self, DataPlaneBase plane, list clients, list unsent) except -1:
         """Prepare for sending: call `before_sending`, and add push messages to the replies."""
-        if self.held is not None and clients:
-            self._send_stream_to_members(plane.awake, unsent)
+        if self.held_replies is not None and clients:
+            self._send_stream_to_members(plane.clients_with_output, unsent)
         # If only held replies are due, their writes are already in the AOF.
-        if plane.before_sending is not None and (self.clients_with_replies or plane.awake):
-            plane.before_sending()
-        if self.held is not None and self._any_reply_depends_on_data(plane.awake):
-            self.held.end_pass()
+        if plane.before_sending_replies is not None and (
+                self.clients_with_replies or plane.clients_with_output):
+            plane.before_sending_replies()
+        if self.held_replies is not None and self._any_reply_depends_on_data(
+                plane.clients_with_output):
+            self.held_replies.offsets_at_pass_end()
         if clients:
-            self._add_push_messages(plane.awake)
+            self._add_push_messages(plane.clients_with_output)
         return 0
 
     cdef bint _any_reply_depends_on_data(self, list awake) except -1:
@@ -827,7 +837,7 @@ cdef class Loop(Requests):
         """
         cdef SessionBase client
         for client in awake:
-            if client.required_pass:
+            if client.reply_depends_on_pass:
                 return True
         return self.needs_guard
 
@@ -838,7 +848,7 @@ cdef class Loop(Requests):
                 and parse_int(self.args[1].at, self.args[1].size, &term)
                 and parse_int(self.args[2].at, self.args[2].size, &offset)):
             return False
-        client.on_ack(term, offset)
+        client.on_durable_ack(term, offset)
         return True
 
     cdef int _send_stream_to_members(self, list awake, list unsent) except -1:
@@ -846,7 +856,7 @@ cdef class Loop(Requests):
         cdef SessionBase client
         cdef bytes data
         for client in awake:
-            if (client.on_ack is not None and client.outbox and client.is_direct
+            if (client.on_durable_ack is not None and client.outbox and client.is_direct
                     and client.state != CLOSED
                     and not (client.has_buffered_reply or client.held_reply_bytes)):
                 data, client.outbox = b"".join(client.outbox), []
@@ -860,7 +870,8 @@ cdef class Loop(Requests):
         if first + len(awake) > REPLY_BATCH_MAX:
             return 0
         for client in awake:
-            if (not client.is_direct or client.state >= DRAINING or client.translate is not None
+            if (not client.is_direct or client.state >= DRAINING
+                    or client.non_resp_handler is not None
                     or client.backlog or client.stream.unread or client.stream.held):
                 return 0
         # Send messages before replies, so that their receivers can start working sooner.
@@ -896,14 +907,14 @@ cdef class Loop(Requests):
         cdef list clients_with_replies = self.clients_with_replies
         cdef int count = <int>len(clients_with_replies), first = self.first
         self.clients_with_replies, self.first = [], 0
-        if self.held is not None:
-            self.held.send(self, unsent)
+        if self.held_replies is not None:
+            self.held_replies.send(self, unsent)
         for turn in range(count):
             index = (first + turn) % count
             start = self.ends[index - 1] if index else self.sent
             client, end = <SessionBase>PyList_GetItem(clients_with_replies, index), self.ends[index]
             client.has_buffered_reply = False
-            if self.held is None or not self.held.hold(
+            if self.held_replies is None or not self.held_replies.hold(
                     client, self.replies.at + start, end - start):
                 self._send_one(client, self.replies.at + start, end - start, unsent)
         if count:

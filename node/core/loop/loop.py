@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
 from ..call.call import CoreCommand
-from ..state import ClockBase, EffectsBase, MemoryBudget, Statistics
+from ..state import ClockBase, CommandStats, EffectsBase, MemoryBudget
 from .held_replies import HeldReplies
 
 
@@ -17,13 +17,11 @@ class CommandBase:
 
     __slots__ = (
         "accesses_data",
-        "can_queue",
-        "direct_max_args",
-        "fast_max_args",
+        "can_queue_in_multi",
+        "core_implementation",
         "first_key",
         "full_name",
         "function",
-        "in_core",
         "is_allowed_in_scripts",
         "is_exec",
         "is_write",
@@ -34,6 +32,8 @@ class CommandBase:
         "min_args",
         "statistics",
         "subcommands",
+        "ungated_max_args",
+        "untimed_max_args",
     )
 
     full_name: str
@@ -42,15 +42,15 @@ class CommandBase:
     function: Callable[[Any, list[bytes]], bytes]
     #: The implementation that the compiled loop tries first. `function` is only called if this one
     #: fails or produces no reply.
-    in_core: CoreCommand | None
-    statistics: Statistics
+    core_implementation: CoreCommand | None
+    statistics: CommandStats
     #: The minimum and maximum number of arguments, including the command name.
     min_args: int
     max_args: int
     #: Requests with at most this many arguments are always fast, and aren't timed individually.
-    fast_max_args: int
+    untimed_max_args: int
     #: Up to this many arguments, the compiled loop can call the function without the gate.
-    direct_max_args: int
+    ungated_max_args: int
     #: The key positions, as in COMMAND INFO. `first_key` has these special values: 0 means no keys;
     #: -1, only Python can find the keys; -2, a key count at index 2 is followed by the keys; -3,
     #: STREAMS is followed by the keys and as many IDs. A negative `last_key` counts from the end.
@@ -60,7 +60,7 @@ class CommandBase:
     #: Whether a preceding ASKING stays in effect after this command.
     keeps_asking: bool
     #: Whether MULTI can queue it without further checks.
-    can_queue: bool
+    can_queue_in_multi: bool
     #: Whether scripts can call it, and whether it changes data.
     is_allowed_in_scripts: bool
     is_write: bool
@@ -92,22 +92,22 @@ class SessionBase:
         "last_command",
         "last_request_ms",
         "may_block",
-        "on_ack",
+        "non_resp_handler",
+        "non_resp_read_fast_path",
+        "on_durable_ack",
         "outbox",
         "push_encoder",
         "queue",
         "queue_broken",
         "received_bytes",
+        "reply_bytes_per_turn_max",
+        "reply_depends_on_pass",
         "request_count",
-        "required_pass",
         "rights",
         "script_time_us",
         "sent_bytes",
-        "shortcut",
         "state",
         "stream",
-        "translate",
-        "turn_bytes",
         "wait",
         "was_asking",
         "watches_elsewhere",
@@ -115,7 +115,7 @@ class SessionBase:
 
     #: While replies are held: the pass that the next reply depends on, the pass that the last held
     #: reply is waiting for, and the total size of the held replies.
-    required_pass: int
+    reply_depends_on_pass: int
     held_reply_pass: int
     held_reply_bytes: int
     #: Per-connection totals, for CLIENT LIST.
@@ -126,41 +126,41 @@ class SessionBase:
     has_partial_request: bool
     #: For a member of a durable shard: the handler for `ACK term offset`, which bypasses the gate.
     #: It must not write anything, and must notify the scheduler if it wakes a task.
-    on_ack: Callable[[int, int], None] | None
+    on_durable_ack: Callable[[int, int], None] | None
     #: For clients that don't use RESP: the handler that turns their input into a response.
-    translate: Callable[[Any, bytes], bytes] | None
+    non_resp_handler: Callable[[Any, bytes], bytes] | None
     #: A fast path for key reads by such a client: the bytes before and after the key, and a
     #: function that builds the response from the replies to GET and PTTL. If that function returns
-    #: None, the request goes to `translate`.
-    shortcut: tuple[bytes, bytes, Callable[[bytes], bytes | None]] | None
+    #: None, the request goes to `non_resp_handler`.
+    non_resp_read_fast_path: tuple[bytes, bytes, Callable[[bytes], bytes | None]] | None
     #: Once the replies exceed this size, further requests wait until the replies are sent.
-    turn_bytes: int
+    reply_bytes_per_turn_max: int
 
 
-class CallOwner(Protocol):
+class ScriptCallHandler(Protocol):
     """The handler for script commands that need Python."""
 
     def run(self, args: list[bytes] | None) -> bytes:
         """Run a command and return its reply. `args` is None if an argument isn't a string."""
 
-    def has_room(self, size_bytes: int) -> bool:
+    def has_lua_memory_for(self, size_bytes: int) -> bool:
         """Return whether Lua has enough memory for this many bytes."""
 
-    def on_failure(self, failure: Exception) -> bytes:
+    def error_reply_for(self, failure: Exception) -> bytes:
         """Return the error reply for an exception."""
 
 
-class ScriptOwner(Protocol):
+class ScriptErrorHandler(Protocol):
     """The handler for script errors."""
 
-    def as_error(self, text: bytes, line: int | None, is_counted: bool) -> Exception:
+    def make_exception(self, text: bytes, line: int | None, is_counted: bool) -> Exception:
         """Return the exception for the error that ended a script."""
 
 
 class ScriptCaller:
     """Runs scripts without calling Python. This is a stub in the pure-Python core."""
 
-    def attach(self, path: bytes, thread: int, call: bytes, serve: bytes) -> bool:
+    def attach_to_lua_state(self, path: bytes, thread: int, call: bytes, serve: bytes) -> bool:
         """Define two Lua functions, given the address of any thread of the Lua state.
 
         The function named `call` runs a command. The one named `serve` must be called with the
@@ -169,14 +169,14 @@ class ScriptCaller:
         """
         return False
 
-    def serve(self, limit_kb: int) -> None:
+    def enable_below_memory_limit(self, limit_kb: int) -> None:
         """Start scripts from the core as long as Lua uses less than `limit_kb` of memory."""
 
 
-class Owner(Protocol):
+class LoopCallbacks(Protocol):
     """The callbacks through which the loop delegates to Python."""
 
-    def run_one(self, session: Any, args: list[bytes]) -> bytes:
+    def run_request(self, session: Any, args: list[bytes]) -> bytes:
         """Check and run a request. Return the reply, which is empty if there is none yet."""
 
     def on_failure(
@@ -187,22 +187,24 @@ class Owner(Protocol):
     def on_effects(self, session: Any, args: list[bytes], dirty_before: int) -> None:
         """Deliver the effects of a command."""
 
-    def on_slow(self, session: Any, command: Any, args: list[bytes], nanoseconds: int) -> None:
+    def on_slow_command(
+        self, session: Any, command: Any, args: list[bytes], nanoseconds: int
+    ) -> None:
         """Record a command that took at least a millisecond."""
 
     def run_queued(self, session: Any, command: Any, args: list[bytes]) -> bytes:
         """Run a request of a transaction."""
 
-    def on_flood(self, session: Any) -> None:
+    def on_output_limit_exceeded(self, session: Any) -> None:
         """Disconnect a client whose replies exceed the limit."""
 
     def on_nested_change(self, session: Any, args: list[bytes]) -> None:
         """Record a write that this client's script or transaction has run in the core."""
 
-    def on_reply(self, session: Any, reply: bytes) -> bytes:
+    def output_after_transaction(self, session: Any, reply: bytes) -> bytes:
         """Return the output for a client whose transaction has changed what it receives."""
 
-    def on_changes(self, sessions: list[Any], database: Any, encoded: bytes) -> None:
+    def propagate_core_commands(self, sessions: list[Any], database: Any, encoded: bytes) -> None:
         """Propagate commands of these clients that ran in the core."""
 
 
@@ -210,52 +212,52 @@ class DataPlaneBase:
     """The attributes of `DataPlane` that the loop reads."""
 
     #: The epoll descriptor on Linux, or -1 to use `poll`.
-    epoll: int
+    epoll_fd: int
     #: Takes a timeout in seconds, and returns (descriptor, event) for each ready socket.
     poll: Callable[[float], list[tuple[int, int]]]
     #: Called before replies are sent.
-    before_sending: Callable[[], None] | None
+    before_sending_replies: Callable[[], None] | None
     #: Clients with pending output other than direct replies.
-    awake: list[Any]
+    clients_with_output: list[Any]
     #: Whether the loop must return after this pass, because the scheduler has something to run.
-    is_interrupted: bool
+    must_return_to_scheduler: bool
     #: Whether the loop is also waiting on trio's behalf. If so, it returns after any pass that
     #: called into Python, because that may have woken a task.
-    is_idle: bool
+    is_waiting_for_trio: bool
 
 
 #: Clients with their replies so far (None if nothing has run yet) and their unprocessed input.
-Unfinished = list[tuple[Any, bytes | None, bytes]]
+UnfinishedInput = list[tuple[Any, bytes | None, bytes]]
 #: Clients with the output that couldn't be sent to them.
-Unsent = list[tuple[Any, bytes]]
+UnsentOutput = list[tuple[Any, bytes]]
 #: The work that the core hands back to Python: unhandled events, input and output.
-PendingWork = tuple[list[tuple[int, int]], Unfinished, Unsent]
+PendingWork = tuple[list[tuple[int, int]], UnfinishedInput, UnsentOutput]
 
 
 class Loop:
     """Runs the requests that don't need Python. In this implementation, there are none."""
 
     def __init__(
-        self, clock: ClockBase, effects: EffectsBase, budget: MemoryBudget, owner: Owner
+        self, clock: ClockBase, effects: EffectsBase, budget: MemoryBudget, owner: LoopCallbacks
     ) -> None:
-        self._owner = owner
+        self._callbacks = owner
         #: The number of input bytes that the last `run` didn't consume.
-        self.rest = 0
+        self.unconsumed_bytes = 0
         #: I/O statistics for `read` and `send`.
-        self.reads = self.writes = self.input_bytes = self.output_bytes = 0
+        self.read_count = self.writes = self.input_bytes = self.output_bytes = 0
         #: The passes that `serve` has completed.
-        self.passes = 0
+        self.pass_count = 0
         #: How many batches of requests have run, and how many requests they contained.
-        self.pipelines = self.pipelined_requests = 0
+        self.pipeline_count = self.pipelined_requests = 0
         #: Set while replies are held.
-        self.held: HeldReplies | None = None
+        self.held_replies: HeldReplies | None = None
         #: The first bytes of one in every `SAMPLED_READS` reads, for hot key detection.
-        self.samples: list[bytes] = []
+        self.hot_key_samples: list[bytes] = []
 
-    def use_commands(self, commands: Mapping[bytes, CommandBase]) -> None:
+    def set_command_table(self, commands: Mapping[bytes, CommandBase]) -> None:
         """Set the command table, keyed by uppercase name."""
 
-    def use_slots(self, served: bytearray | None, usage: bytearray | None = None) -> None:
+    def set_served_slots(self, served: bytearray | None, usage: bytearray | None = None) -> None:
         """Only serve keys in the slots marked in `served`, which is None outside a cluster.
 
         If `usage` is given, three 8-byte counters per slot are accumulated in it: nanoseconds,
@@ -268,26 +270,28 @@ class Loop:
         If the replies exceed `limit`, they are dropped and the client is disconnected. 0 means no
         limit.
         """
-        self.rest = len(data)
+        self.unconsumed_bytes = len(data)
         return b""
 
-    def replay(self, session: SessionBase, data: bytes, start: int) -> int:
+    def replay_replication_stream(self, session: SessionBase, data: bytes, start: int) -> int:
         """Replay writes from a replication stream. Return the offset where Python takes over."""
         return start
 
-    def script_caller(self, state: Any, calls: CallOwner, owner: ScriptOwner) -> ScriptCaller:
+    def script_caller(
+        self, state: Any, calls: ScriptCallHandler, owner: ScriptErrorHandler
+    ) -> ScriptCaller:
         """Return a `ScriptCaller` for one Lua state, using the given `ScriptState`.
 
         `calls` and `owner` handle everything that needs Python.
         """
         return ScriptCaller()
 
-    def run_queue(self, session: Any, queue: list[tuple[Any, list[bytes]]]) -> bytes:
+    def run_transaction(self, session: Any, queue: list[tuple[Any, list[bytes]]]) -> bytes:
         """Run the requests of a transaction, and return the array of their replies.
 
         If the replies exceed the client's limit, they are dropped and the client is disconnected.
         """
-        run, limit = self._owner.run_queued, session.reply_limit_bytes
+        run, limit = self._callbacks.run_queued, session.reply_limit_bytes
         replies = [b"*%d\r\n" % len(queue)]
         size = 0
         for command, args in queue:
@@ -299,7 +303,7 @@ class Loop:
                 # Keep going: the transaction must complete even though its reply is dropped.
                 replies.clear()
         if limit and size > limit:
-            self._owner.on_flood(session)
+            self._callbacks.on_output_limit_exceeded(session)
         return b"".join(replies)
 
     def serve(
@@ -317,20 +321,20 @@ class Loop:
         """Read and execute the requests of ready clients. Replies are buffered until `send`."""
         return events, [], []
 
-    def settle(self, busy: SessionBase) -> tuple[Unfinished, Unsent]:
+    def take_pending_work(self, busy: SessionBase) -> tuple[UnfinishedInput, UnsentOutput]:
         """Hand over this pass's pending work before a command of `busy` serves other clients."""
         return [], []
 
     #: The number of reads and writes of each I/O thread.
     thread_io_counts: Sequence[tuple[int, int]] = ()
 
-    def use_threads(self, count: int, enough: int) -> None:
+    def start_io_threads(self, count: int, enough: int) -> None:
         """Start `count` I/O threads, which `serve` uses when `enough` clients are ready."""
 
     def reset_thread_io_counts(self) -> None:
         """Reset `thread_io_counts`."""
 
-    def pause(self) -> None:
+    def pause_io_threads(self) -> None:
         """Wait until no I/O thread is using a socket. Call this before closing a socket."""
 
     #: Whether the last pass of `serve` called into Python, which may have woken other tasks.

@@ -59,7 +59,7 @@ cdef inline bint holds_extension_type(Store store, Slice *key) noexcept:
 
 cdef inline bint can_skip_gate(
         Loop loop, SessionBase client, CommandBase command, int count, int omitted) except -1:
-    """Return whether `loop.args` may run without the gate. The twin of `Gate.can_skip`."""
+    """Return whether `loop.args` may run without the gate. The twin of `Gate.can_bypass`."""
     return (
         (omitted & CLIENT_CHECK or not client.gated)
         and (omitted & ACL_CHECK or client.rights is None or command.full_name in client.rights)
@@ -95,7 +95,7 @@ cdef class Requests:
     # The source or digest of the last script. The object is reused because Python caches its hash.
     cdef bytes last_script
 
-    def use_commands(self, commands):
+    def set_command_table(self, commands):
         """Set the command table, keyed by uppercase name."""
         cdef CommandEntry *entry
         cdef CommandEntry *part
@@ -106,7 +106,7 @@ cdef class Requests:
             entry = self._add_name(name, command)
             for subcommand_name, child in command.subcommands.items():
                 # Other subcommands may change the client's state, so they must go through the gate.
-                if not child.first_key and child.in_core is None:
+                if not child.first_key and child.core_implementation is None:
                     continue
                 part = self._add_name(name + b" " + subcommand_name, child)
                 if entry != NULL and part != NULL:
@@ -123,8 +123,8 @@ cdef class Requests:
         entry = &self.names[index]
         entry.size = len(name)
         memcpy(entry.text, PyBytes_AS_STRING(name), entry.size)
-        if command.in_core is not None:
-            entry.run = <void *>(<CoreCommand>command.in_core).run
+        if command.core_implementation is not None:
+            entry.run = <void *>(<CoreCommand>command.core_implementation).run
         entry.command, entry.is_write = <PyObject *>command, command.is_write
         return entry
 
@@ -259,7 +259,7 @@ cdef class Requests:
             index += step
         return True
 
-    def use_slots(self, served, usage=None):
+    def set_served_slots(self, served, usage=None):
         """Only serve keys in the slots marked in `served`, and count per-slot usage in `usage`."""
         assert served is None or len(served) == SLOT_COUNT
         assert usage is None or len(usage) == SLOT_COUNT * 24
@@ -267,7 +267,7 @@ cdef class Requests:
 
     cdef inline bint _can_run_in_core(self, Store store, CommandBase command, int count) noexcept:
         """Return whether running in the core gives the consumers of effects all they need."""
-        return not (self.effects.wants_all or (
+        return not (self.effects.wants_full_effects or (
             self.effects.wants_events and command.is_write
             and self._needs_events(store, command, count)))
 
@@ -279,7 +279,7 @@ cdef class Requests:
         while 0 < index <= last and index < count:
             if (self.effects.marks[slot_of(self.args[index].at, self.args[index].size)]
                     or (not has_one_key(command) and self._has_prefix(&self.args[index]))
-                    or (self.effects.marks_extension_values
+                    or (self.effects.watches_extension_values
                     and holds_extension_type(store, &self.args[index]))):
                 return True
             index += step
@@ -288,14 +288,14 @@ cdef class Requests:
     cdef int _record_prefix_change(self, Store store, CommandBase command) except -1:
         """Record the key changed by a single-key command, if it matches a watched prefix."""
         if has_one_key(command) and self._has_prefix(&self.args[1]):
-            self.effects.touched[store.index, copy_to_bytes(&self.args[1])] = None
-            self.effects.pending = True
-            self.has_touched_keys = self.has_touched_keys or not self.effects.depth
+            self.effects.touched_keys[store.index, copy_to_bytes(&self.args[1])] = None
+            self.effects.has_pending_effects = True
+            self.has_touched_keys = self.has_touched_keys or not self.effects.nesting_depth
         return 0
 
     cdef inline bint _has_prefix(self, Slice *key) noexcept:
         cdef size_t size
-        for prefix in self.effects.prefixes:
+        for prefix in self.effects.watched_prefixes:
             size = PyBytes_GET_SIZE(prefix)
             if size <= key.size and not memcmp(key.at, PyBytes_AS_STRING(prefix), size):
                 return True

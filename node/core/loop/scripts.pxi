@@ -84,7 +84,7 @@ cdef class ScriptCaller:
     def __init__(self, Loop loop, ScriptState state, calls, owner):
         self.loop, self.state, self.calls, self.owner = loop, state, calls, owner
 
-    def attach(self, bytes path, size_t thread, bytes call, bytes serve):
+    def attach_to_lua_state(self, bytes path, size_t thread, bytes call, bytes serve):
         """Define two Lua functions, given the address of any Lua thread. See `loop.py`."""
         if not find_lua(path):
             return False
@@ -96,7 +96,7 @@ cdef class ScriptCaller:
         lua.setfield(<void *>thread, LUA_GLOBALS, serve)
         return True
 
-    def serve(self, int limit_kb):
+    def enable_below_memory_limit(self, int limit_kb):
         self.limit_kb = limit_kb
 
     cdef bytes start(self, int number, int protocol, list args, int keys_count):
@@ -125,13 +125,13 @@ cdef class ScriptCaller:
         cdef size_t size = 0
         cdef const char *at = lua.tolstring(L, -1 if failure else -3, &size)
         if failure:
-            raise self.owner.as_error(
+            raise self.owner.make_exception(
                 b"ERR " + (b"" if at == NULL else PyBytes_FromStringAndSize(at, size)), 1, False)
         if lua.type(L, -4) == LUA_NIL:
             return PyBytes_FromStringAndSize(at, size)
         if lua.toboolean(L, -4):
             return encode_bulk(at, size)
-        raise self.owner.as_error(
+        raise self.owner.make_exception(
             b"" if at == NULL else PyBytes_FromStringAndSize(at, size),
             None if lua.type(L, -2) == LUA_NIL else <int>lua.tonumber(L, -2),
             <bint>lua.toboolean(L, -1))
@@ -148,7 +148,7 @@ cdef class ScriptCaller:
             size = loop.replies.size - start
             loop.replies.size = start
             if size > DECODED_REPLY_MAX_BYTES and not self.calls.has_room(size):
-                raise REPLY_TOO_LONG
+                raise NO_MEMORY_FOR_REPLY
             return push_reply(L, loop.replies.at + start, size)
         else:
             loop.has_called_python = True
@@ -206,7 +206,7 @@ cdef bint run_nested(Loop loop, ScriptState state, int count) except -1:
     command.statistics.count(now_ns() - started, 1)
     if is_exceeded:
         loop.replies.size = start
-        raise REPLY_TOO_LONG
+        raise NO_MEMORY_FOR_REPLY
     return True
 
 
@@ -294,7 +294,7 @@ cdef int convert_args_to_strings(void *L, int count) except -1:
             elif number == number:
                 lua.pushlstring(L, text, write_double(text, number))
             else:
-                unusual = format_double_passed(number)
+                unusual = format_script_number_arg(number)
                 lua.pushlstring(L, PyBytes_AS_STRING(unusual), PyBytes_GET_SIZE(unusual))
             lua.replace(L, index)
         elif kind != LUA_STRING:

@@ -4,7 +4,7 @@
 cdef bint queue_request(Loop loop, SessionBase client, CommandBase command, int count) except -1:
     """Queue a request in the client's transaction. Return False if it needs more checks."""
     # MULTI is the only reason why the client is gated, and nothing is written before EXEC.
-    if not (command.can_queue
+    if not (command.can_queue_in_multi
             and can_skip_gate(loop, client, command, count, CLIENT_CHECK | SNAPSHOT_CHECK)):
         return False
     client.last_command = command

@@ -18,40 +18,40 @@ from .numbers import NumberArray
 
 __all__ = ["AdaptivePolicy"]
 
-_USE_COUNTS: Final = 16
+_USE_COUNT_LEVELS: Final = 16
 #: Ages fall into two groups for each power of two: 0, 1, 2, 3, 4-5, 6-7, 8-11, 12-15, 16-23 ...
-_AGE_GROUPS: Final = 38
+_AGE_GROUP_COUNT: Final = 38
 #: Keys younger than this are evicted last, and requests this close together count as one.
 _YOUNG_AGE_TICKS: Final = 16
-_FIRST_GROUP: Final = 8
+_FIRST_RANKED_AGE_GROUP: Final = 8
 #: The clock wraps around at twice this age.
 _OLD_AGE_TICKS: Final = 1 << 19
 _TICK_MASK: Final = (1 << 20) - 1
 #: Ages below this limit are mapped to their group by a direct table lookup.
 _AGE_TABLE_SIZE: Final = 2048
 #: Hits are only counted while the census is running, for this many ticks after an eviction.
-_CENSUS_TICKS: Final = 64
-_EVICTIONS_PER_UPDATE: Final = 256
+_HIT_COUNTING_WINDOW_TICKS: Final = 64
+_EVICTIONS_PER_RANK_UPDATE: Final = 256
 #: The weight of the prior estimate, as a number of hits.
 _PRIOR_HITS: Final = 8
-_GHOSTS_IN_ROW: Final = 8
+_GHOSTS_PER_BUCKET: Final = 8
 _MAX_RANK: Final = 1 << 62
 
 
-def _first_age(group: int) -> float:
+def _lowest_age_of_group(group: int) -> float:
     return group if group < 4 else (2 + group % 2) << (group // 2 - 1)
 
 
 class AdaptivePolicy:
     """A node's eviction clock, hit statistics and ghost table."""
 
-    #: The node keeps these two attributes up to date. Key sizes are capped at `size_cap` bytes so
-    #: that a large key stays cached if it is read occasionally.
+    #: The node keeps these two attributes up to date. Key sizes are capped at `key_size_cap_bytes`
+    #: bytes so that a large key stays cached if it is read occasionally.
     ticks_per_byte: float
-    size_cap: float
+    key_size_cap_bytes: float
     ticks: float
     #: The current tick, shifted to its position in a stamp.
-    now: int
+    current_tick_stamp: int
     #: Incremented whenever the ranks are recomputed.
     rank_version: int
     has_evicted: bool
@@ -61,50 +61,54 @@ class AdaptivePolicy:
     _evictions: int
     #: Indexed by use count and age group. `_expected_hit_rates` is the expected number of hits per
     #: tick.
-    _hits: NumberArray
-    _exposure: NumberArray
+    _hits_by_cell: NumberArray
+    _key_ticks_by_cell: NumberArray
     _expected_hit_rates: NumberArray
-    _groups: NumberArray
+    _group_by_age: NumberArray
     _ghosts: NumberArray
-    _rows: int
+    _ghost_bucket_count: int
 
     def __init__(self) -> None:
         age: int
         group: int = 0
         self.ticks_per_byte = self.ticks = self._recomputed_at = 0.0
-        self.size_cap, self._evicted_at = _MAX_RANK, -_CENSUS_TICKS
+        self.key_size_cap_bytes, self._evicted_at = _MAX_RANK, -_HIT_COUNTING_WINDOW_TICKS
         self.has_evicted = False
-        self.now = self.rank_version = self.ghost_bytes = self._rows = self._evictions = 0
-        self._hits = NumberArray(8 * _USE_COUNTS * _AGE_GROUPS)
-        self._exposure = NumberArray(8 * _USE_COUNTS * _AGE_GROUPS)
-        self._expected_hit_rates = NumberArray(8 * _USE_COUNTS * _AGE_GROUPS)
-        self._groups, self._ghosts = NumberArray(4 * _AGE_TABLE_SIZE), NumberArray(0)
+        self.current_tick_stamp = self.rank_version = self.ghost_bytes = (
+            self._ghost_bucket_count
+        ) = self._evictions = 0
+        self._hits_by_cell = NumberArray(8 * _USE_COUNT_LEVELS * _AGE_GROUP_COUNT)
+        self._key_ticks_by_cell = NumberArray(8 * _USE_COUNT_LEVELS * _AGE_GROUP_COUNT)
+        self._expected_hit_rates = NumberArray(8 * _USE_COUNT_LEVELS * _AGE_GROUP_COUNT)
+        self._group_by_age, self._ghosts = NumberArray(4 * _AGE_TABLE_SIZE), NumberArray(0)
         for age in range(_AGE_TABLE_SIZE):
-            group += age >= _first_age(group + 1)
-            self._groups.uint32s[age] = group
+            group += age >= _lowest_age_of_group(group + 1)
+            self._group_by_age.uint32s[age] = group
         self._recompute_ranks()
 
     # --- stamps ----------------------------------------------------------------------------------
 
     def _age_of(self, stamp: int) -> int:
-        return (self.now >> 4) - (stamp >> 4) & _TICK_MASK
+        return (self.current_tick_stamp >> 4) - (stamp >> 4) & _TICK_MASK
 
-    def _cell_of(self, stamp: int, age: int) -> int:
+    def _stats_cell_index(self, stamp: int, age: int) -> int:
         """Return the table index for a stamp's use count and the given age."""
-        row: int = (stamp & 15) * _AGE_GROUPS
+        row: int = (stamp & 15) * _AGE_GROUP_COUNT
         if age < _AGE_TABLE_SIZE:
-            return row + self._groups.uint32s[age]
+            return row + self._group_by_age.uint32s[age]
         return row + (
-            self._groups.uint32s[age >> 8] + 16 if age < _OLD_AGE_TICKS else _AGE_GROUPS - 1
+            self._group_by_age.uint32s[age >> 8] + 16
+            if age < _OLD_AGE_TICKS
+            else _AGE_GROUP_COUNT - 1
         )
 
-    def _advance(self, size_bytes: int) -> None:
+    def _advance_clock_by_bytes(self, size_bytes: int) -> None:
         whole: int
         self.ticks += size_bytes * self.ticks_per_byte
         whole = int(self.ticks)
-        self.now = (whole & _TICK_MASK) << 4
+        self.current_tick_stamp = (whole & _TICK_MASK) << 4
 
-    def count_of(self, stamp: int) -> int:
+    def use_count_of(self, stamp: int) -> int:
         """Return the use count for OBJECT FREQ.
 
         A key in constant use stays young and its count never increases, so report at least 1.
@@ -116,44 +120,44 @@ class AdaptivePolicy:
         """Record a request for a key and return its new stamp."""
         age: int = self._age_of(stamp)
         if age < _YOUNG_AGE_TICKS:
-            return self.now | stamp & 15
-        if can_be_evicted and self.ticks - self._evicted_at < _CENSUS_TICKS:
-            self._hits.floats[self._cell_of(stamp, age)] += 1
-        return self.now | min((stamp & 15) + 1, _USE_COUNTS - 1)
+            return self.current_tick_stamp | stamp & 15
+        if can_be_evicted and self.ticks - self._evicted_at < _HIT_COUNTING_WINDOW_TICKS:
+            self._hits_by_cell.floats[self._stats_cell_index(stamp, age)] += 1
+        return self.current_tick_stamp | min((stamp & 15) + 1, _USE_COUNT_LEVELS - 1)
 
-    def stamp_of_new(self, identity: int, size_bytes: int) -> int:
+    def stamp_for_new_key(self, identity: int, size_bytes: int) -> int:
         """Return the stamp for a new key, which inherits the use count of its ghost."""
         index: int = self._find_ghost(identity)
         count: int = 0
         if index >= 0:
             count, self._ghosts.uint32s[index] = self._ghosts.uint32s[index] & 15, 0
-        self._advance(size_bytes)
-        return self.now | count
+        self._advance_clock_by_bytes(size_bytes)
+        return self.current_tick_stamp | count
 
-    def stamp_of_loaded(self, count: int) -> int:
+    def stamp_for_loaded_key(self, count: int) -> int:
         """Return the stamp for a key of unknown age, loaded from a file or another node."""
-        return ((self.now >> 4) - _YOUNG_AGE_TICKS & _TICK_MASK) << 4 | max(
-            0, min(count, _USE_COUNTS - 1)
+        return ((self.current_tick_stamp >> 4) - _YOUNG_AGE_TICKS & _TICK_MASK) << 4 | max(
+            0, min(count, _USE_COUNT_LEVELS - 1)
         )
 
     # --- ghosts ----------------------------------------------------------------------------------
 
     def resize_ghost_table(self, size_bytes: int) -> None:
         """Replace the ghost table with an empty one if its size is off by more than 2x."""
-        rows: int = size_bytes // (4 * _GHOSTS_IN_ROW)
-        if rows > 2 * self._rows or 2 * rows < self._rows:
-            self._ghosts = NumberArray(rows * 4 * _GHOSTS_IN_ROW)
-            self._rows, self.ghost_bytes = rows, rows * 4 * _GHOSTS_IN_ROW
+        rows: int = size_bytes // (4 * _GHOSTS_PER_BUCKET)
+        if rows > 2 * self._ghost_bucket_count or 2 * rows < self._ghost_bucket_count:
+            self._ghosts = NumberArray(rows * 4 * _GHOSTS_PER_BUCKET)
+            self._ghost_bucket_count, self.ghost_bytes = rows, rows * 4 * _GHOSTS_PER_BUCKET
 
-    def _row_of(self, identity: int) -> int:
-        return ((identity >> 32) * self._rows >> 31) * _GHOSTS_IN_ROW
+    def _ghost_bucket_of(self, identity: int) -> int:
+        return ((identity >> 32) * self._ghost_bucket_count >> 31) * _GHOSTS_PER_BUCKET
 
     def _find_ghost(self, identity: int) -> int:
         """Return the index of a key's ghost, or -1 if it has none."""
-        row: int = self._row_of(identity)
+        row: int = self._ghost_bucket_of(identity)
         mark: int = (identity & 0xFFFFFF) % 4095 + 1
         index: int
-        for index in range(row, row + _GHOSTS_IN_ROW if self._rows else 0):
+        for index in range(row, row + _GHOSTS_PER_BUCKET if self._ghost_bucket_count else 0):
             if self._ghosts.uint32s[index] >> 20 == mark:
                 return index
         return -1
@@ -165,7 +169,7 @@ class AdaptivePolicy:
         if index >= 0:
             ghost = self._ghosts.uint32s[index]
             stamp = self.stamp_after_use(_stamp_of_ghost(ghost), True)
-            self._ghosts.uint32s[index] = _ghost_of(ghost >> 20, stamp)
+            self._ghosts.uint32s[index] = _pack_ghost_entry(ghost >> 20, stamp)
 
     def on_removal(self, identity: int, stamp: int, evicted_bytes: int) -> None:
         """Create a ghost for a removed key. `evicted_bytes` is 0 unless it was evicted.
@@ -173,7 +177,7 @@ class AdaptivePolicy:
         The new ghost replaces the one with the fewest expected hits in its row. After an eviction,
         that row also counts as a sample for the census.
         """
-        row: int = self._row_of(identity)
+        row: int = self._ghost_bucket_of(identity)
         worst: int = row
         lowest: float = _MAX_RANK
         weight: float = 0
@@ -182,8 +186,8 @@ class AdaptivePolicy:
         age: int
         worth: float
         if evicted_bytes:
-            weight = self.ticks_since(self._evicted_at) * self._rows
-        for index in range(row, row + _GHOSTS_IN_ROW if self._rows else 0):
+            weight = self.ticks_since(self._evicted_at) * self._ghost_bucket_count
+        for index in range(row, row + _GHOSTS_PER_BUCKET if self._ghost_bucket_count else 0):
             ghost = _stamp_of_ghost(self._ghosts.uint32s[index])
             age = self._age_of(ghost)
             if not self._ghosts.uint32s[index] or age >= _OLD_AGE_TICKS:
@@ -191,32 +195,32 @@ class AdaptivePolicy:
             elif age < _YOUNG_AGE_TICKS:
                 worth = 1
             else:
-                worth = self._sample(ghost, age, weight)
+                worth = self._record_sampled_key(ghost, age, weight)
             if worth < lowest:
                 lowest, worst = worth, index
-        if self._rows:
-            self._ghosts.uint32s[worst] = _ghost_of((identity & 0xFFFFFF) % 4095 + 1, stamp)
+        if self._ghost_bucket_count:
+            self._ghosts.uint32s[worst] = _pack_ghost_entry((identity & 0xFFFFFF) % 4095 + 1, stamp)
         if evicted_bytes:
             self._evicted_at, self._evictions = self.ticks, self._evictions + 1
             self.has_evicted = True
-            self._advance(evicted_bytes)
-            is_due = self.ticks - self._recomputed_at >= _CENSUS_TICKS
-            if is_due and self._evictions >= _EVICTIONS_PER_UPDATE:
+            self._advance_clock_by_bytes(evicted_bytes)
+            is_due = self.ticks - self._recomputed_at >= _HIT_COUNTING_WINDOW_TICKS
+            if is_due and self._evictions >= _EVICTIONS_PER_RANK_UPDATE:
                 self._recompute_ranks()
 
     # --- ranking ----------------------------------------------------------------------------------
 
     def ticks_since(self, census_at: float) -> float:
         """Return the number of ticks that a census covers, given the time of the previous one."""
-        return max(0.0, min(self.ticks - census_at, _CENSUS_TICKS))
+        return max(0.0, min(self.ticks - census_at, _HIT_COUNTING_WINDOW_TICKS))
 
-    def _sample(self, stamp: int, age: int, weight: float) -> float:
+    def _record_sampled_key(self, stamp: int, age: int, weight: float) -> float:
         """Count a key in the census and return its expected hits per tick."""
-        cell: int = self._cell_of(stamp, age)
-        self._exposure.floats[cell] += weight
+        cell: int = self._stats_cell_index(stamp, age)
+        self._key_ticks_by_cell.floats[cell] += weight
         return self._expected_hit_rates.floats[cell]
 
-    def rank_of(self, stamp: int, size_bytes: int, weight: float) -> int:
+    def eviction_rank(self, stamp: int, size_bytes: int, weight: float) -> int:
         """Return a key's eviction rank (at least 1). Higher ranks are evicted first.
 
         The key is also counted in the census with `weight`, a number of keys multiplied by ticks.
@@ -228,31 +232,38 @@ class AdaptivePolicy:
             return 1 + age
         if age >= _OLD_AGE_TICKS:
             return _MAX_RANK
-        cost = 256 * min(self.size_cap, size_bytes) / self._sample(stamp, age, weight)
+        cost = (
+            256
+            * min(self.key_size_cap_bytes, size_bytes)
+            / self._record_sampled_key(stamp, age, weight)
+        )
         rank = int(min(cost, _MAX_RANK // 2))
         return 1 + _YOUNG_AGE_TICKS + rank
 
     # --- learning --------------------------------------------------------------------------------
 
     def _recompute_ranks(self) -> None:
-        average_rates: NumberArray = NumberArray(8 * _AGE_GROUPS)
+        average_rates: NumberArray = NumberArray(8 * _AGE_GROUP_COUNT)
         group: int
         cell: int
         hits: float
         exposure: float
-        for group in range(_FIRST_GROUP, _AGE_GROUPS):
+        for group in range(_FIRST_RANKED_AGE_GROUP, _AGE_GROUP_COUNT):
             hits = exposure = 0
-            for cell in range(group, _USE_COUNTS * _AGE_GROUPS, _AGE_GROUPS):
-                hits += self._hits.floats[cell]
-                exposure += self._exposure.floats[cell]
+            for cell in range(group, _USE_COUNT_LEVELS * _AGE_GROUP_COUNT, _AGE_GROUP_COUNT):
+                hits += self._hits_by_cell.floats[cell]
+                exposure += self._key_ticks_by_cell.floats[cell]
             # Without data, assume that the request rate falls with age, as LRU does.
-            guess = 0.1 / ((_first_age(group) + _first_age(group + 1)) / 2 + _YOUNG_AGE_TICKS)
-            average_rates.floats[group] = _estimate(hits, exposure, guess)
-        for cell in range(0, _USE_COUNTS * _AGE_GROUPS, _AGE_GROUPS):
+            guess = 0.1 / (
+                (_lowest_age_of_group(group) + _lowest_age_of_group(group + 1)) / 2
+                + _YOUNG_AGE_TICKS
+            )
+            average_rates.floats[group] = _estimate_hit_rate(hits, exposure, guess)
+        for cell in range(0, _USE_COUNT_LEVELS * _AGE_GROUP_COUNT, _AGE_GROUP_COUNT):
             self._compute_hit_rates(cell, average_rates)
-        for cell in range(_USE_COUNTS * _AGE_GROUPS):
-            self._hits.floats[cell] *= 0.99
-            self._exposure.floats[cell] *= 0.99
+        for cell in range(_USE_COUNT_LEVELS * _AGE_GROUP_COUNT):
+            self._hits_by_cell.floats[cell] *= 0.99
+            self._key_ticks_by_cell.floats[cell] *= 0.99
         self._recomputed_at, self._evictions, self.rank_version = (
             self.ticks,
             0,
@@ -264,8 +275,8 @@ class AdaptivePolicy:
 
         This is the best average rate achievable by keeping a key until any later age.
         """
-        stays: NumberArray = NumberArray(8 * _AGE_GROUPS)
-        rates: NumberArray = NumberArray(8 * _AGE_GROUPS)
+        stays: NumberArray = NumberArray(8 * _AGE_GROUP_COUNT)
+        rates: NumberArray = NumberArray(8 * _AGE_GROUP_COUNT)
         group: int
         until: int
         seen: float = _PRIOR_HITS
@@ -275,33 +286,33 @@ class AdaptivePolicy:
         gained: float
         stayed: float
         best: float
-        for group in range(_FIRST_GROUP, _AGE_GROUPS):
-            seen += self._hits.floats[row + group]
-            expected += self._exposure.floats[row + group] * average_rates.floats[group]
-        for group in range(_FIRST_GROUP, _AGE_GROUPS):
-            width = _first_age(group + 1) - _first_age(group)
-            rates.floats[group] = _estimate(
-                self._hits.floats[row + group],
-                self._exposure.floats[row + group],
+        for group in range(_FIRST_RANKED_AGE_GROUP, _AGE_GROUP_COUNT):
+            seen += self._hits_by_cell.floats[row + group]
+            expected += self._key_ticks_by_cell.floats[row + group] * average_rates.floats[group]
+        for group in range(_FIRST_RANKED_AGE_GROUP, _AGE_GROUP_COUNT):
+            width = _lowest_age_of_group(group + 1) - _lowest_age_of_group(group)
+            rates.floats[group] = _estimate_hit_rate(
+                self._hits_by_cell.floats[row + group],
+                self._key_ticks_by_cell.floats[row + group],
                 average_rates.floats[group] * seen / expected,
             )
             left /= 1 + rates.floats[group] * width
             stays.floats[group] = left * width
-        for group in range(_FIRST_GROUP, _AGE_GROUPS):
+        for group in range(_FIRST_RANKED_AGE_GROUP, _AGE_GROUP_COUNT):
             gained = stayed = best = 0
-            for until in range(group, _AGE_GROUPS):
+            for until in range(group, _AGE_GROUP_COUNT):
                 gained += stays.floats[until] * rates.floats[until]
                 stayed += stays.floats[until]
                 best = max(best, gained / stayed)
             self._expected_hit_rates.floats[row + group] = best
 
 
-def _estimate(hits: float, exposure: float, guess: float) -> float:
+def _estimate_hit_rate(hits: float, exposure: float, guess: float) -> float:
     """Estimate a request rate. The result stays close to `guess` while there are few hits."""
     return (hits + _PRIOR_HITS) / (exposure + _PRIOR_HITS / guess)
 
 
-def _ghost_of(mark: int, stamp: int) -> int:
+def _pack_ghost_entry(mark: int, stamp: int) -> int:
     return mark << 20 | stamp >> 8 << 4 | stamp & 15
 
 

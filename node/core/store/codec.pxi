@@ -67,7 +67,7 @@ cdef bint find_zstd(bytes path):
 
 
 @cython.final
-cdef class Coder:
+cdef class DictionaryUsage:
     cdef readonly int64_t value_count, saved_bytes
     cdef int number
     cdef Codec codec
@@ -89,7 +89,7 @@ cdef class Coder:
             COMPRESSION_CONTEXT = zstd.createCCtx()
         if DECOMPRESSION_CONTEXT == NULL:
             DECOMPRESSION_CONTEXT = zstd.createDCtx()
-        self.compression_dict = zstd.createCDict(content, len(content), dictionaries.LEVEL)
+        self.compression_dict = zstd.createCDict(content, len(content), dictionaries.ZSTD_LEVEL)
         self.decompression_dict = zstd.createDDict(content, len(content))
         if (COMPRESSION_CONTEXT == NULL or DECOMPRESSION_CONTEXT == NULL
                 or self.compression_dict == NULL
@@ -157,21 +157,21 @@ cdef class Coder:
 
 @cython.final
 cdef class Codec:
-    cdef readonly Coder current
-    cdef public int64_t compress_above_bytes, thaw_below_bytes, raw_bytes, raw_max_bytes
-    cdef public bint is_forced
-    cdef public int64_t offered_bytes, stored_bytes, compressions, expansions, thaws
+    cdef readonly DictionaryUsage current_dictionary
+    cdef public int64_t compress_above_bytes, decompress_below_bytes, uncompressed_written_bytes, uncompressed_written_max_bytes
+    cdef public bint compresses_everything
+    cdef public int64_t candidate_input_bytes, stored_bytes, compressions, expansions, thaws
     cdef public int64_t compressing_ns, expanding_ns
     cdef int64_t wasted_bytes, skipped_count
 
     def __init__(self, timer):
-        self.raw_max_bytes = 1 << 62
+        self.uncompressed_written_max_bytes = 1 << 62
 
-    def adopt(self, bytes content):
-        cdef Coder coder = None
+    def set_dictionary(self, bytes content):
+        cdef DictionaryUsage coder = None
         cdef int number = 0
         if content is not None:
-            coder = Coder(self, content)
+            coder = DictionaryUsage(self, content)
             # No Python code may run from here on, or another thread could take the same number.
             while CODERS[number] != NULL:
                 number += 1
@@ -179,23 +179,23 @@ cdef class Codec:
                     return False
             coder.number = number
             CODERS[number] = <PyObject *>coder
-        self.current, self.wasted_bytes = coder, 0
+        self.current_dictionary, self.wasted_bytes = coder, 0
         return True
 
-    def usage(self):
+    def usage_stats(self):
         cdef int64_t count = 0, value_count = 0, saved_bytes = 0
         cdef int number
         for number in range(CODERS_MAX):
-            if CODERS[number] != NULL and (<Coder>CODERS[number]).codec is self:
+            if CODERS[number] != NULL and (<DictionaryUsage>CODERS[number]).codec is self:
                 count += 1
-                value_count += (<Coder>CODERS[number]).value_count
-                saved_bytes += (<Coder>CODERS[number]).saved_bytes
+                value_count += (<DictionaryUsage>CODERS[number]).value_count
+                saved_bytes += (<DictionaryUsage>CODERS[number]).saved_bytes
         return count, value_count, saved_bytes
 
     cdef inline bint is_candidate(self, size_t size) noexcept:
-        return size >= COMPRESSIBLE_MIN_BYTES or self.is_forced
+        return size >= COMPRESSIBLE_MIN_BYTES or self.compresses_everything
 
-    cdef bint should_skip(self) noexcept:
+    cdef bint should_defer_compression(self) noexcept:
         if self.wasted_bytes < WASTED_MAX_BYTES:
             return False
         self.skipped_count += 1
@@ -205,13 +205,13 @@ cdef class Codec:
         cdef int64_t size = value.size, started
         cdef bytes form
         started = now_ns()
-        form = self.current.compress(value, max(0, size - size // 8 - COMPRESSED_HEADER))
+        form = self.current_dictionary.compress(value, max(0, size - size // 8 - COMPRESSED_HEADER))
         self.compressions += 1
         self.compressing_ns += now_ns() - started
         if form is not None:
             self.wasted_bytes = max(0, self.wasted_bytes - RETRY_ODDS * (size - len(form)))
-        elif self.is_forced:
-            form = self.current.stored_form(value, size)
+        elif self.compresses_everything:
+            form = self.current_dictionary.stored_form(value, size)
         else:
             self.wasted_bytes = min(self.wasted_bytes + size, 2 * WASTED_MAX_BYTES)
         return form
@@ -220,8 +220,8 @@ cdef class Codec:
 # --- entries --------------------------------------------------------------------------------------
 
 
-cdef inline Coder coder_of(Entry *entry):
-    return <Coder>CODERS[<uint8_t>value_of(entry)[0]]
+cdef inline DictionaryUsage coder_of(Entry *entry):
+    return <DictionaryUsage>CODERS[<uint8_t>value_of(entry)[0]]
 
 
 cdef inline size_t expanded_size(Entry *entry) noexcept:
@@ -233,7 +233,7 @@ cdef inline size_t expanded_size(Entry *entry) noexcept:
 
 cdef void count_compressed(Entry *entry, int more) noexcept:
     """Count a compressed entry that was created (1) or is about to be freed (-1)."""
-    cdef Coder coder = coder_of(entry)
+    cdef DictionaryUsage coder = coder_of(entry)
     if not coder.value_count:
         Py_INCREF(coder)
     coder.value_count += more
@@ -250,7 +250,7 @@ cdef inline bytes contents_of(Entry *entry):
 
 
 cdef bytes expand_entry(Entry *entry):
-    cdef Coder coder = coder_of(entry)
+    cdef DictionaryUsage coder = coder_of(entry)
     cdef Slice block = Slice(
         value_of(entry) + COMPRESSED_HEADER, value_size(entry) - COMPRESSED_HEADER)
     cdef int64_t started

@@ -8,17 +8,18 @@ from collections.abc import Callable
 from typing import Any, Final
 from weakref import WeakSet
 
-from .dictionaries import HEADER_BYTES, VALUE_MIN_BYTES, Dictionary, is_worthwhile
+from .dictionaries import HEADER_BYTES, VALUE_MIN_BYTES, Dictionary, is_compression_worthwhile
 
 #: One in this many reads or overwrites thaws a value.
-THAW_ODDS: Final = 16
-#: After failed attempts on this many bytes, only one write in `_RETRY_ODDS` makes an attempt. Each
-#: byte that is saved makes up for `_RETRY_ODDS` bytes of failures.
-_WASTED_MAX_BYTES: Final = 256 * 1024
-_RETRY_ODDS: Final = 16
+ACCESSES_PER_DECOMPRESSION: Final = 16
+#: After failed attempts on this many bytes, only one write in `_WRITES_PER_COMPRESSION_RETRY` makes
+#: an attempt. Each byte that is saved makes up for `_WRITES_PER_COMPRESSION_RETRY` bytes of
+#: failures.
+_FAILED_ATTEMPT_BYTES_MAX: Final = 256 * 1024
+_WRITES_PER_COMPRESSION_RETRY: Final = 16
 
 
-class Coder:
+class DictionaryUsage:
     """A dictionary and the statistics of the values that use it."""
 
     def __init__(self, codec: "Codec", content: bytes) -> None:
@@ -29,21 +30,21 @@ class Coder:
 class Compressed:
     """A compressed value. A block as long as the value is the value itself."""
 
-    __slots__ = ("block", "coder", "kind", "size")
+    __slots__ = ("block", "coder", "size", "value_type")
 
-    def __init__(self, coder: Coder, block: bytes, size: int, kind: type[Any]) -> None:
+    def __init__(self, coder: DictionaryUsage, block: bytes, size: int, kind: type[Any]) -> None:
         self.coder, self.block, self.size = coder, block, size
         #: The class of the value.
-        self.kind = kind
+        self.value_type = kind
         coder.value_count += 1
         coder.saved_bytes += size - len(self)
 
     def __len__(self) -> int:
         return HEADER_BYTES + len(self.block)
 
-    def expand(self) -> bytes:
+    def decompress(self) -> bytes:
         """Return the bytes that were compressed."""
-        return self.block if len(self.block) == self.size else self.coder.codec.expand(self)
+        return self.block if len(self.block) == self.size else self.coder.codec.decompress(self)
 
     def __del__(self) -> None:
         self.coder.value_count -= 1
@@ -51,7 +52,7 @@ class Compressed:
 
 
 #: The stored forms whose length is their size, and that are quick to free.
-INLINE: Final = frozenset({bytes, Compressed})
+INLINE_STORED_TYPES: Final = frozenset({bytes, Compressed})
 
 
 class Codec:
@@ -59,71 +60,75 @@ class Codec:
 
     def __init__(self, timer: Callable[[], int]) -> None:
         self._timer = timer
-        self.current: Coder | None = None
+        self.current_dictionary: DictionaryUsage | None = None
         #: All dictionaries. An earlier one is freed with its last value.
-        self._coders: WeakSet[Coder] = WeakSet()
+        self._dictionaries: WeakSet[DictionaryUsage] = WeakSet()
         #: Values are only compressed while the store's budget has at least this many bytes in use.
         self.compress_above_bytes = 0
         #: Values are only thawed while it has fewer than this many.
-        self.thaw_below_bytes = 0
+        self.decompress_below_bytes = 0
         #: For tests: compress all values, even if they are short, grow or are used often.
-        self.is_forced = False
+        self.compresses_everything = False
         #: The size of the raw values that were stored since the last reset. Deletions don't count.
-        self.raw_bytes = 0
+        self.uncompressed_written_bytes = 0
         #: Above this, the loop doesn't evict keys by itself, because compressing may be enough.
-        self.raw_max_bytes = 1 << 62
+        self.uncompressed_written_max_bytes = 1 << 62
         #: The size of all candidates for compression that were written, before and after it.
-        self.offered_bytes = self.stored_bytes = 0
+        self.candidate_input_bytes = self.stored_bytes = 0
         self.compressions = self.expansions = self.thaws = 0
         self.compressing_ns = self.expanding_ns = 0
-        self._wasted_bytes = self._skipped_count = 0
+        self._failed_attempt_bytes = self._skipped_count = 0
 
-    def adopt(self, content: bytes | None) -> bool:
+    def set_dictionary(self, content: bytes | None) -> bool:
         """Use another dictionary, or none, for new values. Return False if there are too many."""
-        self.current = None if content is None else Coder(self, content)
-        if self.current is not None:
-            self._coders.add(self.current)
-        self._wasted_bytes = 0
+        self.current_dictionary = None if content is None else DictionaryUsage(self, content)
+        if self.current_dictionary is not None:
+            self._dictionaries.add(self.current_dictionary)
+        self._failed_attempt_bytes = 0
         return True
 
-    def usage(self) -> tuple[int, int, int]:
+    def usage_stats(self) -> tuple[int, int, int]:
         """Return the number of dictionaries, of compressed values, and of bytes that they save."""
-        coders = list(self._coders)
+        coders = list(self._dictionaries)
         value_count = sum(each.value_count for each in coders)
         return len(coders), value_count, sum(each.saved_bytes for each in coders)
 
     def is_candidate(self, size: int) -> bool:
         """Return whether a value is long enough to be compressed."""
-        return size >= VALUE_MIN_BYTES or self.is_forced
+        return size >= VALUE_MIN_BYTES or self.compresses_everything
 
-    def should_skip(self) -> bool:
+    def should_defer_compression(self) -> bool:
         """Return whether a write should leave its value to a round, as most attempts fail."""
-        if self._wasted_bytes < _WASTED_MAX_BYTES:
+        if self._failed_attempt_bytes < _FAILED_ATTEMPT_BYTES_MAX:
             return False
         self._skipped_count += 1
-        return self._skipped_count % _RETRY_ODDS != 0
+        return self._skipped_count % _WRITES_PER_COMPRESSION_RETRY != 0
 
     def compress(self, value: bytes, kind: type[Any]) -> Compressed | None:
         """Compress a value with the current dictionary. Return None if that isn't worthwhile."""
-        assert self.current is not None
+        assert self.current_dictionary is not None
         size = len(value)
         started_ns = self._timer()
-        block = self.current.dictionary.compress(value)
+        block = self.current_dictionary.dictionary.compress(value)
         self.compressions += 1
         self.compressing_ns += self._timer() - started_ns
-        if block is not None and is_worthwhile(size, len(block)):
-            form = Compressed(self.current, block, size, kind)
-            self._wasted_bytes = max(0, self._wasted_bytes - _RETRY_ODDS * (size - len(form)))
+        if block is not None and is_compression_worthwhile(size, len(block)):
+            form = Compressed(self.current_dictionary, block, size, kind)
+            self._failed_attempt_bytes = max(
+                0, self._failed_attempt_bytes - _WRITES_PER_COMPRESSION_RETRY * (size - len(form))
+            )
             return form
-        if self.is_forced:
-            return Compressed(self.current, value, size, kind)
-        self._wasted_bytes = min(self._wasted_bytes + size, 2 * _WASTED_MAX_BYTES)
+        if self.compresses_everything:
+            return Compressed(self.current_dictionary, value, size, kind)
+        self._failed_attempt_bytes = min(
+            self._failed_attempt_bytes + size, 2 * _FAILED_ATTEMPT_BYTES_MAX
+        )
         return None
 
-    def expand(self, value: Compressed) -> bytes:
+    def decompress(self, value: Compressed) -> bytes:
         """Decompress the block of a value."""
         started_ns = self._timer()
-        original = value.coder.dictionary.expand(value.block, value.size)
+        original = value.coder.dictionary.decompress(value.block, value.size)
         self.expansions += 1
         self.expanding_ns += self._timer() - started_ns
         return original

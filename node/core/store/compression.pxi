@@ -14,9 +14,9 @@ cdef int write_with_codec(
     cdef Entry *old = entry_ref.entry
     cdef bytes form, copy
     if codec.is_candidate(value.size):
-        codec.offered_bytes += value.size
+        codec.candidate_input_bytes += value.size
         if is_compressing(store, old) and should_compress_now(store, old, kind):
-            if not codec.current.is_direct:
+            if not codec.current_dictionary.is_direct:
                 # This releases the GIL, so another node could overwrite a static buffer.
                 copy = PyBytes_FromStringAndSize(value.at, value.size)
                 value = bytes_to_slice(copy)
@@ -25,16 +25,17 @@ cdef int write_with_codec(
             if form is not None:
                 value = bytes_to_slice(form)
         else:
-            codec.raw_bytes += value.size
+            codec.uncompressed_written_bytes += value.size
         codec.stored_bytes += value.size
     if old != NULL and is_raw(codec, old):
-        codec.raw_bytes = max(0, codec.raw_bytes - <int64_t>value_size(old))
+        codec.uncompressed_written_bytes = max(
+            0, codec.uncompressed_written_bytes - <int64_t>value_size(old))
     return store.write(
         entry_ref, key.at, key.size, value.at, value.size, expire_at_ms, kind | ALREADY_ENCODED)
 
 
 cdef inline bint is_compressing(Store store, Entry *old) noexcept:
-    return store.codec.current is not None and (
+    return store.codec.current_dictionary is not None and (
         store.budget.used_bytes >= store.codec.compress_above_bytes or cannot_thaw(store, old))
 
 
@@ -52,22 +53,22 @@ cdef inline bint is_raw(Codec codec, Entry *entry) noexcept:
 cdef bint should_compress_now(Store store, Entry *old, uint32_t kind) noexcept:
     if kind == EDITED_STRING:
         return False  # The command is about to modify these bytes.
-    if store.codec.is_forced:
+    if store.codec.compresses_everything:
         return True
     if old == NULL:
-        return not store.codec.should_skip()
+        return not store.codec.should_defer_compression()
     if old.shape & OBJECT:
         return kind != 0 or not has_memory_to_thaw(store)
     if kind:
         # Collections are built in steps. But HDEL, for example, is allowed above the memory limit.
         return cannot_thaw(store, old)
     if old.shape & INCOMPRESSIBLE:
-        return not (may_thaw(store) or store.codec.should_skip())
+        return not (may_thaw(store) or store.codec.should_defer_compression())
     return old.shape & COMPRESSED != 0 and not may_thaw(store)
 
 
 cdef inline bint has_memory_to_thaw(Store store) noexcept:
-    return store.budget.used_bytes < store.codec.thaw_below_bytes
+    return store.budget.used_bytes < store.codec.decompress_below_bytes
 
 
 cdef inline bint may_thaw(Store store) noexcept:
@@ -81,7 +82,7 @@ cdef int thaw_if_hot(Store store, EntryRef *entry_ref) except -1:
     if may_thaw(store):
         value = expand_entry(entry_ref.entry)
         if reencode_entry(store, entry_ref, value, 0):
-            store.codec.raw_bytes += len(value)
+            store.codec.uncompressed_written_bytes += len(value)
             store.codec.thaws += 1
     return 0
 
@@ -114,7 +115,7 @@ cdef int64_t compress_entry(Store store, Entry *entry, bint retries) except -1:
     cdef EntryRef entry_ref
     cdef bytes value, form
     if entry.shape & COMPRESSED:
-        if coder_of(entry) is codec.current:
+        if coder_of(entry) is codec.current_dictionary:
             return VISIT_BYTES
     elif not (is_raw(codec, entry) or (retries and entry.shape & INCOMPRESSIBLE)):
         return VISIT_BYTES
@@ -132,8 +133,10 @@ cdef int64_t compress_entry(Store store, Entry *entry, bint retries) except -1:
 
 cdef int compress_key(Store store, Entry *entry) except -1:
     cdef Codec codec = store.codec
-    if entry != NULL and codec is not None and codec.current is not None and is_raw(codec, entry):
-        codec.raw_bytes = max(0, codec.raw_bytes - <int64_t>value_size(entry))
+    if entry != NULL and codec is not None and codec.current_dictionary is not None and is_raw(
+            codec, entry):
+        codec.uncompressed_written_bytes = max(
+            0, codec.uncompressed_written_bytes - <int64_t>value_size(entry))
         compress_entry(store, entry, False)
     return 0
 
@@ -143,7 +146,7 @@ cdef int64_t compress_some(Store store, uint64_t position, int64_t work, bint re
     cdef uint64_t start = position // SLOT_COUNT
     cdef Buffer entries
     cdef Entry *entry
-    if store.codec is None or store.codec.current is None:
+    if store.codec is None or store.codec.current_dictionary is None:
         return 0
     memset(&entries, 0, sizeof(entries))
     try:

@@ -1,10 +1,10 @@
 """Decide which values of a store are compressed, and when.
 
 * A new string is compressed as it is written, and so is one that replaces a compressed string.
-* A command that modifies a value stores it raw, since more changes usually follow. `pack` or
-  `compress_some` compresses it later.
-* A read gets an expanded copy. One read or overwrite in `THAW_ODDS` stores the value raw if there
-  is memory for it, so that frequently used keys soon cost nothing extra.
+* A command that modifies a value stores it raw, since more changes usually follow.
+  `pack_value_inline` or `compress_some` compresses it later.
+* A read gets an expanded copy. One read or overwrite in `ACCESSES_PER_DECOMPRESSION` stores the
+  value raw if there is memory for it, so that frequently used keys soon cost nothing extra.
 * If a command stores a compressed value raw although there is no memory for that, the value is an
   *overflow*. The store reports it, so that `compress_key` can compress it after the command.
 
@@ -18,16 +18,16 @@ from typing import Any, Final
 
 from ....slots.hashing import SLOT_COUNT, key_slot
 from ..state import ClockBase, MemoryBudget
-from .codec import INLINE, THAW_ODDS, Codec, Compressed
+from .codec import ACCESSES_PER_DECOMPRESSION, INLINE_STORED_TYPES, Codec, Compressed
 from .dictionaries import VALUE_MAX_BYTES, VALUE_MIN_BYTES
-from .packed import EDITED_MAX_BYTES, pack_value, unpack_value
+from .packed import PACKED_VALUE_MAX_BYTES, pack_value, unpack_value
 from .saving import SnapshotStore
 
 #: The cost of visiting a key, and the fixed cost of compressing it, in bytes of work.
-_VISIT_BYTES: Final = 64
-_ATTEMPT_BYTES: Final = 1024
+_KEY_VISIT_WORK: Final = 64
+_COMPRESSION_ATTEMPT_WORK: Final = 1024
 #: Each step through a slot reads all of its keys, so the number of steps is limited.
-_STEPS_PER_SLOT: Final = 64
+_SCAN_STEPS_PER_SLOT_MAX: Final = 64
 _STEP_KEYS_MIN: Final = 16
 
 
@@ -43,14 +43,14 @@ class CompressingStore(SnapshotStore):
         #: The keys whose values didn't shrink enough.
         self._incompressible_keys: set[bytes] = set()
 
-    def _packed(self, value: Any) -> bytes | None:
+    def _serialize_extension_value(self, value: Any) -> bytes | None:
         """Return bytes from which the class of an extension's value can recreate it, or None."""
         return None
 
-    def _on_opened(self, key: bytes) -> None:
+    def _on_value_unpacked(self, key: bytes) -> None:
         """Handle a value that was unpacked for modification and can be repacked later."""
 
-    def _on_overflow(self, key: bytes) -> None:
+    def _on_decompressed_over_budget(self, key: bytes) -> None:
         """Handle a value that is no longer compressed, although there was no room to thaw it."""
 
     def _put_stored_form(self, slot: int, key: bytes, form: Any) -> bool:
@@ -62,10 +62,10 @@ class CompressingStore(SnapshotStore):
 
     # --- reading and writing ---------------------------------------------------------------------
 
-    def _value_of(self, form: Any) -> Any:
+    def _value_from_stored_form(self, form: Any) -> Any:
         if type(form) is not Compressed:
             return form
-        return unpack_value(form.kind, form.expand(), self.limits)
+        return unpack_value(form.value_type, form.decompress(), self.limits)
 
     def _write_with_codec(self, codec: Codec, slot: int, key: bytes, value: Any) -> bool:
         """Like `_put_stored_form`, but compress the value first if appropriate."""
@@ -73,49 +73,54 @@ class CompressingStore(SnapshotStore):
         is_memory_full = self._cannot_thaw(old)
         form = self._stored_form_for_write(codec, key, value, old)
         is_new = self._put_stored_form(slot, key, form)
-        if is_memory_full and (type(form) not in INLINE or self._is_raw(codec, key, form)):
-            self._on_overflow(key)
+        if is_memory_full and (
+            type(form) not in INLINE_STORED_TYPES
+            or self._is_uncompressed_candidate(codec, key, form)
+        ):
+            self._on_decompressed_over_budget(key)
         elif type(form) is bytearray and len(form) <= VALUE_MAX_BYTES:
-            self._on_opened(key)
+            self._on_value_unpacked(key)
         return is_new
 
     def _stored_form_for_write(self, codec: Codec, key: bytes, value: Any, old: Any) -> Any:
         """Return the form in which to store a value that replaces `old`, which may be None."""
-        if self._is_raw(codec, key, old):
-            codec.raw_bytes = max(0, codec.raw_bytes - len(old))
+        if self._is_uncompressed_candidate(codec, key, old):
+            codec.uncompressed_written_bytes = max(0, codec.uncompressed_written_bytes - len(old))
         was_incompressible = key in self._incompressible_keys
         self._incompressible_keys.discard(key)
         if type(value) is bytearray:
-            codec.raw_bytes += len(value) if len(value) <= EDITED_MAX_BYTES else 0
+            codec.uncompressed_written_bytes += (
+                len(value) if len(value) <= PACKED_VALUE_MAX_BYTES else 0
+            )
         if type(value) is not bytes or not self._is_candidate(codec, value):
             return value
         size, form = len(value), None
-        if self._is_compressing(codec, old) and self._should_compress_now(
+        if self._is_compression_needed(codec, old) and self._should_compress_now(
             codec, old, was_incompressible
         ):
             form = codec.compress(value, bytes)
             if form is None:
                 self._incompressible_keys.add(key)
         else:
-            codec.raw_bytes += size
-        codec.offered_bytes += size
+            codec.uncompressed_written_bytes += size
+        codec.candidate_input_bytes += size
         codec.stored_bytes += size if form is None else len(form)
         return value if form is None else form
 
     def _should_compress_now(self, codec: Codec, old: Any, was_incompressible: bool) -> bool:
         """Return whether to compress a string that replaces `old`, or to leave it to a round."""
-        if codec.is_forced:
+        if codec.compresses_everything:
             return True
         if old is None:
-            return not codec.should_skip()
-        if type(old) not in INLINE:
+            return not codec.should_defer_compression()
+        if type(old) not in INLINE_STORED_TYPES:
             # Usually, this is the packer storing an edited string, and more edits may follow.
-            return not self._has_memory_to_thaw(codec)
+            return not self._has_memory_to_decompress(codec)
         if was_incompressible:
-            return not (self._may_thaw() or codec.should_skip())
-        return type(old) is Compressed and not self._may_thaw()
+            return not (self._should_store_decompressed() or codec.should_defer_compression())
+        return type(old) is Compressed and not self._should_store_decompressed()
 
-    def _is_raw(self, codec: Codec, key: bytes, form: Any) -> bool:
+    def _is_uncompressed_candidate(self, codec: Codec, key: bytes, form: Any) -> bool:
         return (
             type(form) is bytes
             and key not in self._incompressible_keys
@@ -125,35 +130,37 @@ class CompressingStore(SnapshotStore):
     def _is_candidate(self, codec: Codec, value: bytes) -> bool:
         return codec.is_candidate(len(value)) and len(value) <= VALUE_MAX_BYTES
 
-    def _is_compressing(self, codec: Codec, old: Any = None) -> bool:
+    def _is_compression_needed(self, codec: Codec, old: Any = None) -> bool:
         is_tight = self.budget.used_bytes >= codec.compress_above_bytes
-        return codec.current is not None and (is_tight or self._cannot_thaw(old))
+        return codec.current_dictionary is not None and (is_tight or self._cannot_thaw(old))
 
     def _cannot_thaw(self, form: Any) -> bool:
         """Return whether a value is compressed, and there is no room to store it raw."""
         codec = self.codec
         return (
-            type(form) is Compressed and codec is not None and not self._has_memory_to_thaw(codec)
+            type(form) is Compressed
+            and codec is not None
+            and not self._has_memory_to_decompress(codec)
         )
 
-    def _has_memory_to_thaw(self, codec: Codec) -> bool:
-        return self.budget.used_bytes < codec.thaw_below_bytes
+    def _has_memory_to_decompress(self, codec: Codec) -> bool:
+        return self.budget.used_bytes < codec.decompress_below_bytes
 
-    def _may_thaw(self) -> bool:
-        if self.codec is None or not self._has_memory_to_thaw(self.codec):
+    def _should_store_decompressed(self) -> bool:
+        if self.codec is None or not self._has_memory_to_decompress(self.codec):
             return False
-        return not self.is_no_touch and not self._random_below(THAW_ODDS)
+        return not self.is_no_touch and not self._random_below(ACCESSES_PER_DECOMPRESSION)
 
-    def _thaw_if_hot(self, codec: Codec, key: bytes, value: Any) -> None:
+    def _store_decompressed_if_hot(self, codec: Codec, key: bytes, value: Any) -> None:
         """Sometimes store the value that a read has returned instead of its compressed form."""
         slot = key_slot(key)
         form = self._values[slot][key]
-        if type(form) is Compressed and self._may_thaw():
+        if type(form) is Compressed and self._should_store_decompressed():
             self._put_stored_form(slot, key, value)
-            codec.raw_bytes += form.size
+            codec.uncompressed_written_bytes += form.size
             codec.thaws += 1
 
-    def _open(self, key: bytes, value: Any) -> None:
+    def _unpack_for_write(self, key: bytes, value: Any) -> None:
         """Make sure that the store holds `value` itself, because a command will modify it."""
         if self._incompressible_keys:
             self._incompressible_keys.discard(key)
@@ -162,39 +169,47 @@ class CompressingStore(SnapshotStore):
             is_memory_full = self._cannot_thaw(self._values[slot][key])
             self._put_stored_form(slot, key, value)
             if is_memory_full:
-                self._on_overflow(key)
+                self._on_decompressed_over_budget(key)
             else:
-                self._on_opened(key)
+                self._on_value_unpacked(key)
 
     # --- compressing later -----------------------------------------------------------------------
 
-    def pack(self, key: bytes) -> None:
+    def pack_value_inline(self, key: bytes) -> None:
         """Store a small value inline in its key's entry, and compress it if appropriate.
 
         The pure-Python core only packs values that it compresses.
         """
         codec, slot = self.codec, key_slot(key)
-        if codec is None or type(self._values[slot].get(key, b"")) in INLINE:
+        if codec is None or type(self._values[slot].get(key, b"")) in INLINE_STORED_TYPES:
             return
-        packed = pack_value(self._values[slot][key], self._packed)
+        packed = pack_value(self._values[slot][key], self._serialize_extension_value)
         if packed is None or not codec.is_candidate(len(packed)):
             return
-        if self._is_compressing(codec):
+        if self._is_compression_needed(codec):
             self._compress(codec, slot, key, packed)
         else:
-            codec.raw_bytes += len(packed)
-        codec.offered_bytes += len(packed)
+            codec.uncompressed_written_bytes += len(packed)
+        codec.candidate_input_bytes += len(packed)
         codec.stored_bytes += len(packed) - self.saved_bytes(key)
 
     def compress_key(self, key: bytes) -> None:
-        """Compress a raw value now, even if new values aren't compressed. Call `pack` first."""
+        """Compress a raw value now, even if new values aren't compressed.
+
+        Call `pack_value_inline` first.
+        """
         codec, slot = self.codec, key_slot(key)
         form = self._values[slot].get(key)
-        if codec is None or codec.current is None or form is None or type(form) is Compressed:
+        if (
+            codec is None
+            or codec.current_dictionary is None
+            or form is None
+            or type(form) is Compressed
+        ):
             return
-        if self._is_raw(codec, key, form):
-            codec.raw_bytes = max(0, codec.raw_bytes - len(form))
-        self._visit(codec, slot, key, retries=False)
+        if self._is_uncompressed_candidate(codec, key, form):
+            codec.uncompressed_written_bytes = max(0, codec.uncompressed_written_bytes - len(form))
+        self._recompress_if_needed(codec, slot, key, retries=False)
 
     def compress_some(self, position: int, work: int, retries: bool) -> int:
         """Compress about `work` bytes of values that are raw or use an earlier dictionary.
@@ -203,15 +218,15 @@ class CompressingStore(SnapshotStore):
         include the values that didn't shrink before. Don't call this while a command is running.
         """
         codec = self.codec
-        if codec is None or codec.current is None:
+        if codec is None or codec.current_dictionary is None:
             return 0
         threshold, first = divmod(position, SLOT_COUNT)
         for slot in compress(range(first, SLOT_COUNT), islice(self._values, first, None)):
             threshold = threshold if slot == first else 0
-            count = max(_STEP_KEYS_MIN, len(self._values[slot]) // _STEPS_PER_SLOT)
+            count = max(_STEP_KEYS_MIN, len(self._values[slot]) // _SCAN_STEPS_PER_SLOT_MAX)
             while True:
                 threshold, keys = self.scan_slot(slot, threshold, count)
-                work -= sum(self._visit(codec, slot, key, retries) for key in keys)
+                work -= sum(self._recompress_if_needed(codec, slot, key, retries) for key in keys)
                 if not threshold:
                     break
                 if work <= 0:
@@ -220,35 +235,35 @@ class CompressingStore(SnapshotStore):
                 return (slot + 1) % SLOT_COUNT
         return 0
 
-    def _visit(self, codec: Codec, slot: int, key: bytes, retries: bool) -> int:
+    def _recompress_if_needed(self, codec: Codec, slot: int, key: bytes, retries: bool) -> int:
         """Compress a value that is raw or uses an earlier dictionary. Return the bytes of work."""
         form = self._values[slot][key]
         if type(form) is Compressed:
-            packed = None if form.coder is codec.current else form.expand()
+            packed = None if form.coder is codec.current_dictionary else form.decompress()
         else:
             packed = (
-                pack_value(form, self._packed)
+                pack_value(form, self._serialize_extension_value)
                 if retries or key not in self._incompressible_keys
                 else None
             )
         if packed is None or not codec.is_candidate(len(packed)):
-            return _VISIT_BYTES
+            return _KEY_VISIT_WORK
         self._compress(codec, slot, key, packed)
-        return _ATTEMPT_BYTES + len(packed)
+        return _COMPRESSION_ATTEMPT_WORK + len(packed)
 
     def _compress(self, codec: Codec, slot: int, key: bytes, packed: bytes) -> None:
         old = self._values[slot][key]
-        form = codec.compress(packed, old.kind if type(old) is Compressed else type(old))
+        form = codec.compress(packed, old.value_type if type(old) is Compressed else type(old))
         if form is not None:
-            if type(old) not in INLINE:
+            if type(old) not in INLINE_STORED_TYPES:
                 # A snapshot may be reading this object, and recognizes it by its identity.
-                self.preserve_key(key, may_change=False)
+                self.save_key_before_change(key, may_change=False)
             self._put_stored_form(slot, key, form)
             self._incompressible_keys.discard(key)
         elif type(old) is not Compressed:
             self._incompressible_keys.add(key)
-        elif self._has_memory_to_thaw(codec):
-            self._put_stored_form(slot, key, unpack_value(old.kind, packed, self.limits))
+        elif self._has_memory_to_decompress(codec):
+            self._put_stored_form(slot, key, unpack_value(old.value_type, packed, self.limits))
             self._incompressible_keys.add(key)
 
     # --- statistics ------------------------------------------------------------------------------
@@ -260,7 +275,11 @@ class CompressingStore(SnapshotStore):
             position = self._random_below(ends[-1])
             slot = bisect_right(ends, position)
             form = next(islice(self._values[slot].values(), ends[slot] - position - 1, None))
-            packed = form.expand() if type(form) is Compressed else pack_value(form, self._packed)
+            packed = (
+                form.decompress()
+                if type(form) is Compressed
+                else pack_value(form, self._serialize_extension_value)
+            )
             if packed is not None and len(packed) >= VALUE_MIN_BYTES:
                 samples.append(packed)
         return samples

@@ -1,8 +1,8 @@
 """Train zstd dictionaries, and compress single values with them.
 
 Values are shorter than zstd's block size, so a frame always has exactly one block. Only that block
-is stored. The rest of the frame would add 10 or more bytes to each value, and `expand` can rebuild
-it from the two sizes (RFC 8878, section 3.1.1).
+is stored. The rest of the frame would add 10 or more bytes to each value, and `decompress` can
+rebuild it from the two sizes (RFC 8878, section 3.1.1).
 """
 
 import sys
@@ -12,18 +12,18 @@ from importlib import import_module
 from typing import Any, Final
 
 #: The compression level. Level 1 saves 5% to 11% less, and higher levels make writes much slower.
-LEVEL: Final = 3
+ZSTD_LEVEL: Final = 3
 #: Shorter values gain too little, and longer ones aren't stored in their key's entry.
 VALUE_MIN_BYTES: Final = 64
 VALUE_MAX_BYTES: Final = 65_000
 #: A compressed value starts with the number of its dictionary and its original size.
 HEADER_BYTES: Final = 3
 #: Larger dictionaries save little more, but take longer to train and need more memory.
-_CONTENT_BYTES: Final = 64 * 1024
+_DICTIONARY_SIZE_BYTES: Final = 64 * 1024
 #: The magic number, and the descriptor of a frame with one segment and a size of four bytes.
-_FRAME_START: Final = b"\x28\xb5\x2f\xfd\xa0"
+_ZSTD_FRAME_PREFIX: Final = b"\x28\xb5\x2f\xfd\xa0"
 #: The lowest three bits of the header of a block that is compressed and ends its frame.
-_LAST_COMPRESSED_BLOCK: Final = 0b101
+_LAST_COMPRESSED_BLOCK_BITS: Final = 0b101
 
 
 class MissingLibraryError(Exception):
@@ -56,12 +56,12 @@ def train(samples: Sequence[bytes]) -> bytes | None:
     """
     zstd = load_zstd()
     try:
-        return bytes(zstd.train_dict(samples, _CONTENT_BYTES).dict_content)
+        return bytes(zstd.train_dict(samples, _DICTIONARY_SIZE_BYTES).dict_content)
     except (zstd.ZstdError, ValueError):
         return None
 
 
-def is_worthwhile(size: int, block_size: int) -> bool:
+def is_compression_worthwhile(size: int, block_size: int) -> bool:
     """Return whether a value shrinks enough to justify the cost of expanding it on every read."""
     return block_size <= size - size // 8 - HEADER_BYTES
 
@@ -78,15 +78,15 @@ class Dictionary:
         """Return the compressed block of a value, or None if zstd can't shorten it."""
         if self._compressor is None:
             digested = self._dictionary.as_digested_dict
-            self._compressor = self._zstd.ZstdCompressor(LEVEL, zstd_dict=digested)
+            self._compressor = self._zstd.ZstdCompressor(ZSTD_LEVEL, zstd_dict=digested)
         frame: bytes = self._compressor.compress(value, self._compressor.FLUSH_FRAME)
         start = _header_size(frame[4])
-        return frame[start + 3 :] if frame[start] & 7 == _LAST_COMPRESSED_BLOCK else None
+        return frame[start + 3 :] if frame[start] & 7 == _LAST_COMPRESSED_BLOCK_BITS else None
 
-    def expand(self, block: bytes, size: int) -> bytes:
+    def decompress(self, block: bytes, size: int) -> bytes:
         """Return the value of `size` bytes that `compress` turned into `block`."""
-        header = (len(block) << 3 | _LAST_COMPRESSED_BLOCK).to_bytes(3, "little")
-        frame = b"".join((_FRAME_START, size.to_bytes(4, "little"), header, block))
+        header = (len(block) << 3 | _LAST_COMPRESSED_BLOCK_BITS).to_bytes(3, "little")
+        frame = b"".join((_ZSTD_FRAME_PREFIX, size.to_bytes(4, "little"), header, block))
         value: bytes = self._zstd.ZstdDecompressor(self._dictionary).decompress(frame, size)
         return value
 

@@ -52,14 +52,14 @@ cdef enum:
     POOL_SIZE = 16
     # The number of keys that are prefetched together.
     PREFETCH_KEYS = 32
-    IDLE_TIME_ONLY = 0
-    LAST_ACCESS = 1
-    FREQUENCY = 2
-    LAST_CHANGE = 3
-    AT_RANDOM = 0
-    BY_ACCESS = 1
-    BY_EXPIRY = 2
-    LFU_START = 5
+    TRACK_IDLE_TIME_ONLY = 0
+    TRACK_LAST_ACCESS = 1
+    TRACK_FREQUENCY = 2
+    TRACK_LAST_CHANGE = 3
+    EVICT_AT_RANDOM = 0
+    EVICT_BY_ACCESS = 1
+    EVICT_BY_EXPIRY = 2
+    LFU_COUNTER_INITIAL = 5
     LFU_MAX = 255
 
 cdef uint64_t ADDRESS_MASK = (<uint64_t>1 << VOLATILE_SHIFT) - 1

@@ -28,17 +28,17 @@ cdef class AccessStats(Table):
 
     cdef inline uint32_t fresh_stamp(self) noexcept:
         """Return a fresh stamp: seconds for LRU, or minutes and a counter for LFU."""
-        if self.adaptive is not None:
-            return self.adaptive.now
-        if self.access_metric == FREQUENCY:
-            return <uint32_t>(self.clock.now_ms // 60000 << 8 | LFU_START) & STAMP_MASK
+        if self.adaptive_policy is not None:
+            return self.adaptive_policy.current_tick_stamp
+        if self.access_metric == TRACK_FREQUENCY:
+            return <uint32_t>(self.clock.now_ms // 60000 << 8 | LFU_COUNTER_INITIAL) & STAMP_MASK
         return <uint32_t>(self.clock.now_ms // 1000) & STAMP_MASK
 
     cdef uint32_t counter_of(self, Entry *entry) noexcept:
         """Return the access counter after applying decay."""
         cdef uint32_t stamp = entry.access >> 8, counter = stamp & LFU_MAX, decay = 0
-        if self.adaptive is not None:
-            return LFU_START + self.adaptive.count_of_in_c(stamp)
+        if self.adaptive_policy is not None:
+            return LFU_COUNTER_INITIAL + self.adaptive_policy.count_of_in_c(stamp)
         if self.lfu_decay_minutes > 0:
             decay = (<uint32_t>(self.clock.now_ms // 60000) - (stamp >> 8)) & 0xFFFF
             decay //= <uint32_t>self.lfu_decay_minutes
@@ -48,13 +48,13 @@ cdef class AccessStats(Table):
             self, EntryRef *entry_ref, const char *key, size_t size, bint is_access) except -1:
         """Count a hit or a miss. Call this before `touch`."""
         if self.is_in_reuse_sample(entry_ref):
-            self.reuse.on_read_in_c(self.identity_of(key, size), entry_ref.entry != NULL)
+            self.reuse_sample.on_read_in_c(self.identity_of(key, size), entry_ref.entry != NULL)
         if entry_ref.entry != NULL:
             self.hits += 1
             return 0
         self.misses += 1
-        if self.adaptive is not None and is_access and not self.is_no_touch:
-            self.adaptive.on_miss_in_c(self.identity_of(key, size))
+        if self.adaptive_policy is not None and is_access and not self.is_no_touch:
+            self.adaptive_policy.on_miss_in_c(self.identity_of(key, size))
         return 0
 
     cdef inline int report_if_sampled(self, EntryRef *entry_ref) except -1:
@@ -64,7 +64,8 @@ cdef class AccessStats(Table):
     cdef int _report_to_reuse_sample(self, EntryRef *entry_ref) except -1:
         # In a small cache, most keys are alone in their slot's table, so include its cost.
         cdef Slot *slot = self.table_at(entry_ref)
-        self.reuse.on_use_in_c(self.identity_of(key_of(entry_ref.entry), key_size(entry_ref.entry)),
+        self.reuse_sample.on_use_in_c(
+            self.identity_of(key_of(entry_ref.entry), key_size(entry_ref.entry)),
                                memory_of(entry_ref.entry) + table_memory(slot) // slot.count)
         return 0
 
@@ -80,14 +81,14 @@ cdef class AccessStats(Table):
         cdef Entry *entry = entry_ref.entry
         cdef uint32_t stamp = self.fresh_stamp()
         self.report_if_sampled(entry_ref)
-        if self.adaptive is not None:
+        if self.adaptive_policy is not None:
             self.written_slot, self.written_hash = entry_ref.slot, entry_ref.hash
             if old_stamp < 0:
-                stamp = self.adaptive.stamp_of_new_in_c(
+                stamp = self.adaptive_policy.stamp_of_new_in_c(
                     self.identity_of(key_of(entry), key_size(entry)), eviction_bytes_of(entry))
             else:
                 stamp |= old_stamp & 15
-        elif self.access_metric == FREQUENCY and old_stamp >= 0:
+        elif self.access_metric == TRACK_FREQUENCY and old_stamp >= 0:
             entry.access = <uint32_t>old_stamp << 8 | (entry.access & 255)
             return self.touch(entry_ref)
         entry.access = stamp << 8 | (entry.access & 255)
@@ -95,15 +96,15 @@ cdef class AccessStats(Table):
 
     cdef inline int _restamp(self, Entry *entry) except -1:
         cdef uint32_t stamp = self.fresh_stamp(), counter, above
-        if self.adaptive is not None:
-            stamp = self.adaptive.stamp_after_use_in_c(
+        if self.adaptive_policy is not None:
+            stamp = self.adaptive_policy.stamp_after_use_in_c(
                 entry.access >> 8, entry.shape & VOLATILE or not self.budget.only_volatile)
-        elif self.access_metric >= FREQUENCY:
+        elif self.access_metric >= TRACK_FREQUENCY:
             # This check is nested so that LRU doesn't pay for it.
-            if self.access_metric == LAST_CHANGE:
+            if self.access_metric == TRACK_LAST_CHANGE:
                 return 0
             counter = self.counter_of(entry)
-            above = counter - LFU_START if counter > LFU_START else 0
+            above = counter - LFU_COUNTER_INITIAL if counter > LFU_COUNTER_INITIAL else 0
             if counter < LFU_MAX and not self.random_below(above * <uint64_t>self.lfu_factor + 1):
                 counter += 1
             stamp = (stamp & ~<uint32_t>LFU_MAX) | counter
@@ -112,7 +113,7 @@ cdef class AccessStats(Table):
 
     cdef inline void stamp_changed(self, const char *key, size_t size) noexcept:
         """Record that a command has modified a key, if the policy is LRM."""
-        if self.access_metric == LAST_CHANGE:
+        if self.access_metric == TRACK_LAST_CHANGE:
             self._stamp_now(key, size)
 
     cdef void _stamp_now(self, const char *key, size_t size) noexcept:
@@ -126,18 +127,19 @@ cdef class AccessStats(Table):
     cdef inline void stamp_loaded(self, Entry *entry, bint has_count) noexcept:
         """Set the stamp of a key whose last access time is unknown."""
         cdef uint32_t stamp = self.fresh_stamp()
-        if self.adaptive is not None:
-            stamp = self.adaptive.stamp_of_loaded_in_c(entry.access >> 8 & 15 if has_count else 0)
+        if self.adaptive_policy is not None:
+            stamp = self.adaptive_policy.stamp_of_loaded_in_c(
+                entry.access >> 8 & 15 if has_count else 0)
         entry.access = stamp << 8 | (entry.access & 255)
 
     def set_access_metric(self, int kind, AdaptivePolicy adaptive=None):
         cdef uint32_t number
         cdef SlotIterator walk
         cdef Entry *entry
-        cdef bint has_counts = self.adaptive is not None
-        cdef bint keeps_times = self.access_metric != FREQUENCY and kind != FREQUENCY
+        cdef bint has_counts = self.adaptive_policy is not None
+        cdef bint keeps_times = self.access_metric != TRACK_FREQUENCY and kind != TRACK_FREQUENCY
         self.pool_count = 0
-        self.access_metric, self.adaptive = kind, adaptive
+        self.access_metric, self.adaptive_policy = kind, adaptive
         if keeps_times:
             return
         for number in range(SLOT_COUNT):
@@ -147,14 +149,15 @@ cdef class AccessStats(Table):
 
     def idle_s(self, bytes key):
         cdef Entry *entry = self.find_object(key).entry
-        return 0 if entry == NULL or self.access_metric == FREQUENCY else self.idle_of(entry)
+        return 0 if entry == NULL or self.access_metric == TRACK_FREQUENCY else self.idle_of(entry)
 
     cdef inline uint32_t idle_of(self, Entry *entry) noexcept:
         return (self.fresh_stamp() - (entry.access >> 8)) & STAMP_MASK
 
     def frequency(self, bytes key):
         cdef Entry *entry = self.find_object(key).entry
-        return 0 if entry == NULL or self.access_metric != FREQUENCY else self.counter_of(entry)
+        return 0 if entry == NULL or self.access_metric != TRACK_FREQUENCY else self.counter_of(
+            entry)
 
     def set_access_stats(self, bytes key, idle_s, frequency):
         cdef Entry *entry = self.find_object(key).entry
@@ -165,11 +168,11 @@ cdef class AccessStats(Table):
     cdef void restore_access_stats(self, Entry *entry, int64_t idle_s, int64_t frequency) noexcept:
         """Set a key's idle time or access frequency. Pass -1 for an unknown value."""
         cdef uint32_t stamp = self.fresh_stamp()
-        if self.adaptive is not None:
-            stamp = self.adaptive.stamp_of_loaded_in_c(frequency - LFU_START)
-        elif self.access_metric != FREQUENCY and idle_s >= 0:
+        if self.adaptive_policy is not None:
+            stamp = self.adaptive_policy.stamp_of_loaded_in_c(frequency - LFU_COUNTER_INITIAL)
+        elif self.access_metric != TRACK_FREQUENCY and idle_s >= 0:
             stamp = (stamp - <uint32_t>min(idle_s, STAMP_MASK)) & STAMP_MASK
-        elif self.access_metric == FREQUENCY and frequency >= 0:
+        elif self.access_metric == TRACK_FREQUENCY and frequency >= 0:
             stamp = (stamp & ~<uint32_t>LFU_MAX) | <uint32_t>min(frequency, LFU_MAX)
         else:
             return
@@ -178,23 +181,23 @@ cdef class AccessStats(Table):
     # --- eviction ---------------------------------------------------------------------------------
 
     cdef inline bint _is_last_written(self, EntryRef *entry_ref) noexcept:
-        return (self.adaptive is not None and entry_ref.hash == self.written_hash
+        return (self.adaptive_policy is not None and entry_ref.hash == self.written_hash
                 and entry_ref.slot == self.written_slot)
 
     cdef uint64_t rank(self, int order, EntryRef *entry_ref) noexcept:
         """Return a key's eviction rank. Higher ranks are evicted first."""
         cdef Entry *entry = entry_ref.entry
-        if self.adaptive is not None:
+        if self.adaptive_policy is not None:
             if self._is_last_written(entry_ref):
                 return 0
             if self.has_expired(entry):
                 return INT64_MAX
-            return self.adaptive.rank_of_in_c(
+            return self.adaptive_policy.rank_of_in_c(
                 entry.access >> 8, eviction_bytes_of(entry), self.weight)
-        if order == BY_EXPIRY:
+        if order == EVICT_BY_EXPIRY:
             return (<uint64_t>1 << 63) - <uint64_t>expiry_of(entry)
-        if order == BY_ACCESS:
-            if self.access_metric == FREQUENCY:
+        if order == EVICT_BY_ACCESS:
+            if self.access_metric == TRACK_FREQUENCY:
                 return LFU_MAX - self.counter_of(entry)
             return (self.fresh_stamp() - (entry.access >> 8)) & STAMP_MASK
         return 0
@@ -206,7 +209,7 @@ cdef class AccessStats(Table):
         cdef Candidate *candidate
         cdef uint32_t sampled[SAMPLE_BATCH_MAX]
         cdef int remaining = samples, tries = 32 * samples, count, index
-        if self.adaptive is not None:
+        if self.adaptive_policy is not None:
             self._begin_census((self.volatile_key_count if only_volatile else self.count), samples)
         while remaining > 0 and tries > 0 and (
                 self.volatile_key_count if only_volatile else self.count) > 0:
@@ -231,7 +234,7 @@ cdef class AccessStats(Table):
                 entry_ref.index = sampled[index]
                 entry_ref.hash = <uint32_t>(slot.table_words[entry_ref.index] >> HASH_SHIFT)
                 entry_ref.entry = entry_of(slot.table_words[entry_ref.index])
-                if order == AT_RANDOM:
+                if order == EVICT_AT_RANDOM:
                     return entry_ref
                 self._add_candidate(&entry_ref, self.rank(order, &entry_ref))
         self.weight = 0
@@ -250,7 +253,7 @@ cdef class AccessStats(Table):
                 entry_ref.index += 1
             if entry_ref.index < slot.capacity:
                 entry_ref.entry = entry_of(candidate.table_word)
-                if (self.rank(order, &entry_ref) == candidate.rank if order == BY_EXPIRY
+                if (self.rank(order, &entry_ref) == candidate.rank if order == EVICT_BY_EXPIRY
                         else entry_ref.entry.access == candidate.access
                         and not (candidate.rank and self._is_last_written(&entry_ref))):
                     return entry_ref
@@ -258,10 +261,10 @@ cdef class AccessStats(Table):
         return entry_ref
 
     cdef void _begin_census(self, double keys, int samples) noexcept:
-        self.weight = self.adaptive.ticks_since_in_c(self.census_at) * keys / samples
-        self.census_at = self.adaptive.ticks
-        if self.rank_version != self.adaptive.rank_version:
-            self.rank_version, self.pool_count = self.adaptive.rank_version, 0
+        self.weight = self.adaptive_policy.ticks_since_in_c(self.census_at) * keys / samples
+        self.census_at = self.adaptive_policy.ticks
+        if self.rank_version != self.adaptive_policy.rank_version:
+            self.rank_version, self.pool_count = self.adaptive_policy.rank_version, 0
 
     cdef void _find_volatile(self, EntryRef *entry_ref) noexcept:
         """Advance to the next key that has a TTL. At least one such key must exist."""
@@ -296,7 +299,7 @@ cdef class AccessStats(Table):
         self.pool[position].slot, self.pool[position].access = (
             entry_ref.slot, entry_ref.entry.access)
 
-    def victim(self, int order, bint only_volatile, int samples):
+    def pick_eviction_victim(self, int order, bint only_volatile, int samples):
         cdef EntryRef entry_ref = self.choose_victim(order, only_volatile, samples)
         if entry_ref.entry == NULL:
             return None
@@ -307,7 +310,8 @@ cdef class AccessStats(Table):
         cdef EntryRef entry_ref
         keys, values = [], []
         while len(keys) < max_count and budget.used_bytes > target_bytes:
-            entry_ref = self.choose_victim(budget.order, budget.only_volatile, budget.samples)
+            entry_ref = self.choose_victim(
+                budget.eviction_order, budget.only_volatile, budget.eviction_samples)
             if entry_ref.entry == NULL:
                 break
             keys.append(key_object(entry_ref.entry))

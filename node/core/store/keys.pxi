@@ -27,7 +27,7 @@ cdef inline bint is_self_contained(Entry *entry) noexcept:
     return not entry.shape & OBJECT
 
 
-cdef bint pass_key(Call call, Store target, bint is_copy, bint may_replace) except -1:
+cdef bint rename_or_copy_key(Call call, Store target, bint is_copy, bint may_replace) except -1:
     cdef Store store = call.store
     cdef Entry *entry = call.first.position.entry
     cdef OpenKey *new = &call.second
@@ -38,14 +38,14 @@ cdef bint pass_key(Call call, Store target, bint is_copy, bint may_replace) exce
         is_simple = not new.is_hidden and not (store.is_replica and entry.shape & VOLATILE) and (
             new.position.entry == NULL or not new.position.entry.shape & OBJECT)
     if not is_simple:
-        if store.effects.observed and not call.records_events:
+        if store.effects.has_consumers and not call.records_events:
             raise EXPIRED_KEY_ERROR
-        return store.pass_key(
+        return store.rename_move_or_copy_key(
             slice_to_bytes(call.args[1]), target, slice_to_bytes(call.args[2]),
             "copy" if is_copy else "rename", call.client.context.garbage if may_replace else None)
     store.write(&new.position, new.key.at, new.key.size, value_of(entry), value_size(entry),
                 expiry_of(entry), entry.shape & (KIND_MASK | COMPRESSED))
-    if store.adaptive is None:
+    if store.adaptive_policy is None:
         new.position.entry.access = store.fresh_stamp() << 8 | (new.position.entry.access & 255)
     store.effects.dirty += 1
     if not is_copy:

@@ -40,7 +40,7 @@ cdef Py_ssize_t lzf_decompress_into(
     return written
 
 
-def lzf_expand(bytes data not None, size_t max_bytes, bytes window not None):
+def lzf_decompress(bytes data not None, size_t max_bytes, bytes window not None):
     cdef const unsigned char *start = <const unsigned char *>PyBytes_AS_STRING(data)
     cdef const unsigned char *at = start
     cdef Py_ssize_t before = PyBytes_GET_SIZE(window), written

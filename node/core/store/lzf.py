@@ -12,11 +12,11 @@ Both cores produce the same bytes for the same input.
 from typing import Final
 
 _LITERALS_MAX: Final = 32
-_MATCH_MAX: Final = 264
+_MATCH_LENGTH_MAX: Final = 264
 _DISTANCE_MAX: Final = 8192
 
 
-def lzf_expand(data: bytes, max_bytes: int, window: bytes) -> tuple[bytes, int]:
+def lzf_decompress(data: bytes, max_bytes: int, window: bytes) -> tuple[bytes, int]:
     """Decompress the complete tokens of untrusted data, whose output follows `window`.
 
     Return the output and the number of bytes consumed, or `(b"", -1)` if the data is corrupt or the
@@ -54,14 +54,14 @@ def lzf_compress(text: bytes) -> bytes:
     at = done = 0
     while at + 3 <= len(text):
         trigram = text[at : at + 3]
-        slot = _slot(trigram, bits)
+        slot = _trigram_hash(trigram, bits)
         earlier, table[slot] = table[slot], at
         if not 0 < at - earlier <= _DISTANCE_MAX or not text.startswith(trigram, earlier):
             # Take longer steps through data that doesn't compress.
             at += 1 + min((at - done) >> 6, 16)
             continue
         _add_literals(packed, text[done:at])
-        ahead = text[at : at + _MATCH_MAX]
+        ahead = text[at : at + _MATCH_LENGTH_MAX]
         difference = int.from_bytes(ahead) ^ int.from_bytes(text[earlier : earlier + len(ahead)])
         length = len(ahead) - (difference.bit_length() + 7) // 8
         high_byte, low_byte = divmod(at - earlier - 1, 256)
@@ -73,12 +73,12 @@ def lzf_compress(text: bytes) -> bytes:
         at = done = at + length
         # Indexing the end of each match makes JSON about 10% smaller.
         for recent in range(at - 2, min(at, len(text) - 2)):
-            table[_slot(text[recent : recent + 3], bits)] = recent
+            table[_trigram_hash(text[recent : recent + 3], bits)] = recent
     _add_literals(packed, text[done:])
     return bytes(packed)
 
 
-def _slot(trigram: bytes, bits: int) -> int:
+def _trigram_hash(trigram: bytes, bits: int) -> int:
     return (int.from_bytes(trigram, "little") * 0x9E3779B1 & 0xFFFFFFFF) >> 32 - bits
 
 

@@ -1,6 +1,6 @@
 """Glob pattern matching, and the results of one step of a collection scan."""
 
-from ..values.scanning import read_pattern
+from ..values.scanning import matcher_and_slot_range
 
 cdef extern from "system.h":
     void *memmem(const void *text, size_t size, const void *part, size_t part_size)
@@ -57,7 +57,7 @@ cdef class ScanResults:
     cdef int set_pattern(self, Slice pattern) except -1:
         """Set the pattern to filter by. It must outlive this object."""
         if pattern.size > SIMPLE_PATTERN_MAX or has_special_characters(pattern):
-            self.matches = read_pattern(copy_to_bytes(&pattern))[0]
+            self.matches = matcher_and_slot_range(copy_to_bytes(&pattern))[0]
         else:
             self.pattern = pattern
         return 0

@@ -9,12 +9,12 @@ import marshal
 from collections.abc import Callable
 from typing import Any, Final, Self
 
-from ..state import Limits
+from ..state import EncodingLimits
 from .dictionaries import VALUE_MAX_BYTES
 
 #: As in the compiled core, larger values aren't packed, because each access would unpack them.
-EDITED_MAX_BYTES: Final = 16384
-_ELEMENTS_MAX: Final = 512
+PACKED_VALUE_MAX_BYTES: Final = 16384
+_PACKED_ELEMENTS_MAX: Final = 512
 _COLLECTION_MAX_BYTES: Final = 8192
 #: Later versions of the format depend on reference counts, so equal values could be packed
 #: differently.
@@ -31,7 +31,7 @@ class Packable:
         raise NotImplementedError
 
     @classmethod
-    def from_builtins(cls, contents: Any, limits: Limits | None) -> Self:
+    def from_builtins(cls, contents: Any, limits: EncodingLimits | None) -> Self:
         """Recreate a collection with its original encoding, even if the limits have changed."""
         raise NotImplementedError
 
@@ -40,18 +40,18 @@ def pack_value(value: Any, pack_other: Callable[[Any], bytes | None]) -> bytes |
     """Return the packed form of a value, or None if it is too large or has no such form."""
     kind = type(value)
     if kind is bytearray:
-        return bytes(value) if len(value) <= EDITED_MAX_BYTES else None
+        return bytes(value) if len(value) <= PACKED_VALUE_MAX_BYTES else None
     if not issubclass(kind, Packable):
         packed = value if kind is bytes else pack_other(value)
         return packed if packed is not None and len(packed) <= VALUE_MAX_BYTES else None
-    contents = value.to_builtins() if len(value) <= _ELEMENTS_MAX else None
+    contents = value.to_builtins() if len(value) <= _PACKED_ELEMENTS_MAX else None
     if contents is None:
         return None
     packed = marshal.dumps(contents, _MARSHAL_VERSION)
     return packed if len(packed) <= _COLLECTION_MAX_BYTES else None
 
 
-def unpack_value(kind: type[Any], packed: bytes, limits: Limits | None) -> Any:
+def unpack_value(kind: type[Any], packed: bytes, limits: EncodingLimits | None) -> Any:
     """Return a new value of the class `kind` from the result of `pack_value`."""
     if issubclass(kind, Packable):
         return kind.from_builtins(marshal.loads(packed), limits)

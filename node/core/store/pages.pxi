@@ -438,7 +438,7 @@ def page_stats():
         HEAP.moves)
 
 
-def mark_pages(size_t start, size_t count):
+def mark_pages_for_defrag(size_t start, size_t count):
     cdef size_t number, stop = min(start + count, HEAP.used_page_count)
     cdef Page *page
     cdef SizeClass *size
@@ -459,7 +459,7 @@ def mark_pages(size_t start, size_t count):
     return stop if stop < HEAP.used_page_count else 0
 
 
-def has_memory():
+def can_allocate_pages():
     # Memory that was freed in the middle of the C library's heap can't be granted as pages, but
     # `allocate` can still use it.
     if HEAP.is_out_of_memory and has_reserve() and (

@@ -7,24 +7,24 @@ class PageStats(NamedTuple):
     """Statistics of the slab allocator, which is shared by all nodes in the process."""
 
     #: Bytes in live chunks (keys, tables and blocks), and in the pages that contain them.
-    live: int = 0
-    held: int = 0
+    live_bytes: int = 0
+    used_page_bytes: int = 0
     #: Bytes that would remain unused in those pages after full defragmentation.
-    wasted: int = 0
+    unreclaimable_bytes: int = 0
     #: Bytes in pages that defragmentation could empty, and in pages already marked for it.
-    reclaimable: int = 0
-    marked: int = 0
+    reclaimable_bytes: int = 0
+    marked_for_defrag_bytes: int = 0
     #: Bytes in empty pages that are still resident.
-    spare: int = 0
+    empty_page_bytes: int = 0
     #: Cumulative counts of pages marked, bytes moved and chunks moved.
-    marks: int = 0
-    moved: int = 0
-    moves: int = 0
+    marked_page_count: int = 0
+    moved_bytes: int = 0
+    moved_chunk_count: int = 0
 
     @property
-    def unused(self) -> int:
+    def unused_bytes(self) -> int:
         """The number of resident bytes that hold no data."""
-        return self.held + self.spare - self.live
+        return self.used_page_bytes + self.empty_page_bytes - self.live_bytes
 
 
 def page_stats() -> PageStats:
@@ -32,7 +32,7 @@ def page_stats() -> PageStats:
     return PageStats()
 
 
-def mark_pages(start: int, count: int) -> int:
+def mark_pages_for_defrag(start: int, count: int) -> int:
     """Mark the sparse pages in a range whose contents fit in other pages' free chunks.
 
     Nothing is allocated from a marked page, and `Store.defrag_some` empties it. Return the index of
@@ -50,7 +50,7 @@ def can_get_memory(size: int) -> bool:
     return True
 
 
-def has_memory() -> bool:
+def can_allocate_pages() -> bool:
     """Return False while the operating system refuses to grant more pages.
 
     The remaining pages are reserved for commands that are already running.

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from .codec import INLINE
+from .codec import INLINE_STORED_TYPES
 
 
 class RemovedKeys:
@@ -24,7 +24,7 @@ class RemovedKeys:
                 _, value = last.popitem()
                 count -= 1
                 self._count -= 1
-                if type(value) not in INLINE:
+                if type(value) not in INLINE_STORED_TYPES:
                     values.append(value)
             if not last:
                 self._dicts.pop()

@@ -15,61 +15,71 @@ __all__ = ["ReuseSample"]
 #: The number of keys tracked. Each use takes a new position, and the arrays are compacted when the
 #: positions run out.
 _TRACKED_KEYS: Final = 8192
-_POSITIONS: Final = 2 * _TRACKED_KEYS
-_HOME_MASK: Final = 2 * _POSITIONS - 1
+_POSITION_COUNT: Final = 2 * _TRACKED_KEYS
+_HASH_TABLE_MASK: Final = 2 * _POSITION_COUNT - 1
 #: The threshold is compared with the highest 19 of the 63 bits of an identity.
-_HASHES: Final = 1 << 19
+_SAMPLING_HASH_RANGE: Final = 1 << 19
 _HASH_SHIFT: Final = 44
 #: The simulated cache sizes are 1/4, 1/2, 1, 2 and 4 times the actual memory.
-_SIZES: Final = 5
+_SIMULATED_CACHE_SIZE_COUNT: Final = 5
 
 
 class ReuseSample:
-    """A node's sampled keys. Stores only report keys whose hash is below `threshold`."""
+    """A node's sampled keys.
 
-    threshold: int
+    Stores only report keys whose hash is below `sampling_hash_threshold`.
+    """
+
+    sampling_hash_threshold: int
     #: The number of reads sampled.
     reads: int
     #: A quarter of the memory, scaled by the sampling rate.
-    _quarter_bytes: float
+    _smallest_cache_bytes: float
     #: The estimated total number of misses for each cache size.
-    _misses: NumberArray
+    _misses_by_cache_size: NumberArray
     #: Indexed by position, starting at 1. The size is 0 if the key was moved or removed.
-    _identities: NumberArray
+    _key_hashes: NumberArray
     _sizes: NumberArray
     #: A Fenwick tree of the sizes, and their sum.
-    _sums: NumberArray
+    _size_fenwick_tree: NumberArray
     _total_bytes: int
-    _last: int
+    _last_position: int
     #: A hash table that maps each identity to its position.
-    _homes: NumberArray
+    _position_table: NumberArray
 
     def __init__(self) -> None:
-        self.threshold = self.reads = self._total_bytes = self._last = 0
-        self._quarter_bytes = 0.0
-        self._misses = NumberArray(8 * _SIZES)
-        self._identities = self._sizes = self._sums = self._homes = NumberArray(0)
+        self.sampling_hash_threshold = self.reads = self._total_bytes = self._last_position = 0
+        self._smallest_cache_bytes = 0.0
+        self._misses_by_cache_size = NumberArray(8 * _SIMULATED_CACHE_SIZE_COUNT)
+        self._key_hashes = self._sizes = self._size_fenwick_tree = self._position_table = (
+            NumberArray(0)
+        )
 
-    def fit(self, memory_bytes: float, key_bytes: float, span_bytes: float) -> None:
+    def fit_sampling_rate(self, memory_bytes: float, key_bytes: float, span_bytes: float) -> None:
         """Set the memory size, and adjust the sampling rate to cover about `span_bytes`."""
         new_threshold: int = int(
-            max(1.0, min(1.0, _TRACKED_KEYS * key_bytes / span_bytes) * _HASHES)
+            max(1.0, min(1.0, _TRACKED_KEYS * key_bytes / span_bytes) * _SAMPLING_HASH_RANGE)
         )
-        if new_threshold > 2 * self.threshold or 4 * new_threshold < 3 * self.threshold:
-            if new_threshold > self.threshold:
+        if (
+            new_threshold > 2 * self.sampling_hash_threshold
+            or 4 * new_threshold < 3 * self.sampling_hash_threshold
+        ):
+            if new_threshold > self.sampling_hash_threshold:
                 # Start over: the newly included keys have no history, so all distances would be too
                 # short.
-                self._last = 0
-            self.threshold = new_threshold
+                self._last_position = 0
+            self.sampling_hash_threshold = new_threshold
             self._compact()
-        self._quarter_bytes = memory_bytes * self.threshold / _HASHES / 4
+        self._smallest_cache_bytes = (
+            memory_bytes * self.sampling_hash_threshold / _SAMPLING_HASH_RANGE / 4
+        )
 
     def take_misses(self) -> list[float]:
         """Return the number of misses at each cache size since the last call."""
-        misses: NumberArray = self._misses
+        misses: NumberArray = self._misses_by_cache_size
         size: int
-        self._misses, found = NumberArray(8 * _SIZES), []
-        for size in range(_SIZES):
+        self._misses_by_cache_size, found = NumberArray(8 * _SIMULATED_CACHE_SIZE_COUNT), []
+        for size in range(_SIMULATED_CACHE_SIZE_COUNT):
             found += [misses.floats[size]]
         return found
 
@@ -77,70 +87,72 @@ class ReuseSample:
 
     def on_read(self, identity: int, is_hit: bool) -> None:
         """Record a lookup, counting a miss for each cache size below its reuse distance."""
-        position: int = self._homes.uint32s[self._home_of(identity)]
+        position: int = self._position_table.uint32s[self._table_index_of(identity)]
         distance: float = self._total_bytes
         size: int
         if self._sizes.integers[position]:
             position -= 1
             while position:
-                distance -= self._sums.integers[position]
+                distance -= self._size_fenwick_tree.integers[position]
                 position &= position - 1
         elif not is_hit:
-            distance = 2 * self._quarter_bytes * (1 << _SIZES) + 1
+            distance = 2 * self._smallest_cache_bytes * (1 << _SIMULATED_CACHE_SIZE_COUNT) + 1
         # A key that exists but isn't tracked is older than all tracked keys.
         self.reads += 1
-        for size in range(_SIZES):
-            if distance > self._quarter_bytes * (1 << size):
-                self._misses.floats[size] += _HASHES / (1.0 * self.threshold)
+        for size in range(_SIMULATED_CACHE_SIZE_COUNT):
+            if distance > self._smallest_cache_bytes * (1 << size):
+                self._misses_by_cache_size.floats[size] += _SAMPLING_HASH_RANGE / (
+                    1.0 * self.sampling_hash_threshold
+                )
 
     def on_use(self, identity: int, size_bytes: int) -> None:
         """Record a read or write of a key. `size_bytes` is 0 if it was deleted or expired."""
-        home: int = self._home_of(identity)
-        position: int = self._homes.uint32s[home]
-        if position and (position == self._last or not size_bytes):
-            self._resize(position, size_bytes)
+        home: int = self._table_index_of(identity)
+        position: int = self._position_table.uint32s[home]
+        if position and (position == self._last_position or not size_bytes):
+            self._set_key_size(position, size_bytes)
         elif size_bytes:
             if position:
-                self._resize(position, 0)
+                self._set_key_size(position, 0)
             self._append(home, identity, size_bytes)
-            if self._last == _POSITIONS - 1:
+            if self._last_position == _POSITION_COUNT - 1:
                 self._compact()
 
     # --- recency order ----------------------------------------------------------------------------
 
-    def _home_of(self, identity: int) -> int:
+    def _table_index_of(self, identity: int) -> int:
         """Return the hash table index that holds, or would hold, an identity's position."""
-        home: int = identity & _HOME_MASK
-        while self._homes.uint32s[home]:
-            if self._identities.integers[self._homes.uint32s[home]] == identity:
+        home: int = identity & _HASH_TABLE_MASK
+        while self._position_table.uint32s[home]:
+            if self._key_hashes.integers[self._position_table.uint32s[home]] == identity:
                 break
-            home = home + 1 & _HOME_MASK
+            home = home + 1 & _HASH_TABLE_MASK
         return home
 
     def _append(self, home: int, identity: int, size_bytes: int) -> None:
-        position: int = self._last + 1
-        before: int = self._last
-        self._last = self._homes.uint32s[home] = position
-        self._identities.integers[position], self._sizes.integers[position] = identity, size_bytes
+        position: int = self._last_position + 1
+        before: int = self._last_position
+        self._last_position = self._position_table.uint32s[home] = position
+        self._key_hashes.integers[position], self._sizes.integers[position] = identity, size_bytes
         self._total_bytes += size_bytes
         while before > position & position - 1:
-            size_bytes += self._sums.integers[before]
+            size_bytes += self._size_fenwick_tree.integers[before]
             before &= before - 1
-        self._sums.integers[position] = size_bytes
+        self._size_fenwick_tree.integers[position] = size_bytes
 
-    def _resize(self, position: int, size_bytes: int) -> None:
+    def _set_key_size(self, position: int, size_bytes: int) -> None:
         more: int = size_bytes - self._sizes.integers[position]
         self._sizes.integers[position] = size_bytes
         self._total_bytes += more
-        while more and position <= self._last:
-            self._sums.integers[position] += more
+        while more and position <= self._last_position:
+            self._size_fenwick_tree.integers[position] += more
             position += position & -position
 
     def _compact(self) -> None:
         """Rebuild the arrays from the most recent keys that are below the threshold."""
-        identities: NumberArray = self._identities
+        identities: NumberArray = self._key_hashes
         sizes: NumberArray = self._sizes
-        last: int = self._last
+        last: int = self._last_position
         first: int = last + 1
         count: int = 0
         identity: int
@@ -148,13 +160,19 @@ class ReuseSample:
         # Keep some extra keys, because the threshold is only approximate.
         while first > 1 and count < _TRACKED_KEYS + _TRACKED_KEYS // 3:
             first -= 1
-            if identities.integers[first] >> _HASH_SHIFT >= self.threshold:
+            if identities.integers[first] >> _HASH_SHIFT >= self.sampling_hash_threshold:
                 sizes.integers[first] = 0
             count += sizes.integers[first] > 0
-        self._identities, self._sizes = NumberArray(8 * _POSITIONS), NumberArray(8 * _POSITIONS)
-        self._sums, self._homes = NumberArray(8 * _POSITIONS), NumberArray(4 * (_HOME_MASK + 1))
-        self._last = self._total_bytes = 0
+        self._key_hashes, self._sizes = (
+            NumberArray(8 * _POSITION_COUNT),
+            NumberArray(8 * _POSITION_COUNT),
+        )
+        self._size_fenwick_tree, self._position_table = (
+            NumberArray(8 * _POSITION_COUNT),
+            NumberArray(4 * (_HASH_TABLE_MASK + 1)),
+        )
+        self._last_position = self._total_bytes = 0
         for position in range(first, last + 1):
             identity = identities.integers[position]
             if sizes.integers[position]:
-                self._append(self._home_of(identity), identity, sizes.integers[position])
+                self._append(self._table_index_of(identity), identity, sizes.integers[position])

@@ -31,7 +31,7 @@ cdef class SnapshotStore(AccessStats):
         if self.is_unsaved_at(&entry_ref):
             entry_ref.entry.shape ^= SNAPSHOT_MARK
 
-    def preserve_key(self, bytes key not None, bint may_change=True):
+    def save_key_before_change(self, bytes key not None, bint may_change=True):
         cdef EntryRef entry_ref = self.find_object(key)
         self.preserve(&entry_ref, may_change)
 
@@ -42,7 +42,7 @@ cdef class SnapshotStore(AccessStats):
             memset(&buffer, 0, sizeof(buffer))
             try:
                 add_rdb_string_key(self, entry_ref.entry, &buffer, texts[0], texts[1])
-                self.saver.on_string(PyBytes_FromStringAndSize(buffer.at, buffer.size))
+                self.saver.on_encoded_string_key(PyBytes_FromStringAndSize(buffer.at, buffer.size))
             finally:
                 free(buffer.at)
         elif self.saver is not None:
@@ -95,7 +95,7 @@ cdef class SnapshotStore(AccessStats):
         cdef list values = []
         return values, self._collect_or_skip(number % SLOT_COUNT, start, values)
 
-    def skip_keys(self, uint32_t number, uint32_t start):
+    def mark_batch_saved(self, uint32_t number, uint32_t start):
         return self._collect_or_skip(number % SLOT_COUNT, start, None)
 
     cdef int64_t _collect_or_skip(self, uint32_t number, uint32_t start, list values) except -1:

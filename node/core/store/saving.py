@@ -15,32 +15,32 @@ from ..state import ClockBase, MemoryBudget
 from .eviction import AccessStats
 
 #: A key, its value and its expiration time.
-Item = tuple[bytes, Any, int | None]
+SnapshotItem = tuple[bytes, Any, int | None]
 #: A length limit, and the function that the core calls to encode strings longer than that.
-Texts = tuple[int, Callable[[bytes], bytes]]
+LongStringEncoder = tuple[int, Callable[[bytes], bytes]]
 
 
 class Saver(Protocol):
     """Receives a store's unsaved keys before they change. It must not modify the store."""
 
     #: None if string keys should also be passed to `on_item`.
-    texts: Texts | None
+    long_string_encoder: LongStringEncoder | None
 
-    def on_string(self, encoded: bytes) -> None:
+    def on_encoded_string_key(self, encoded: bytes) -> None:
         """Receive a string key, encoded in RDB format."""
 
-    def on_item(self, item: Item, may_change: bool) -> None:
+    def on_item(self, item: SnapshotItem, may_change: bool) -> None:
         """Receive any other key. If `may_change` is false, the value can be kept
         without copying.
         """
 
-    def on_removing(self, slots: list[int] | None) -> None:
+    def on_emptying_slots(self, slots: list[int] | None) -> None:
         """Handle slots (None for all) about to be emptied. This may move them to another store."""
 
-    def on_moving(self, slot: int, target: Any) -> None:
+    def on_moving_slot(self, slot: int, target: Any) -> None:
         """Handle a slot that is about to be adopted by another store."""
 
-    def on_exchanged(self, other: Any) -> None:
+    def on_stores_swapped(self, other: Any) -> None:
         """Handle an exchange of stores. The keys and this saver now belong to `other`."""
 
 
@@ -68,26 +68,35 @@ class SnapshotStore(AccessStats):
         if not keys:
             self._unsaved.pop(slot, None)
 
-    def preserve_key(self, key: bytes, may_change: bool = True) -> None:
+    def save_key_before_change(self, key: bytes, may_change: bool = True) -> None:
         """Pass a key to the saver if it is unsaved."""
         if self.is_unsaved(key):
             if self.saver is not None:
                 self.saver.on_item(self._item(key_slot(key), key), may_change)
             self.mark_saved(key)
 
-    def _value_of(self, form: Any) -> Any:
+    def _value_from_stored_form(self, form: Any) -> Any:
         """Return a stored value as commands see it. If it is compressed, the result is a copy."""
         raise NotImplementedError
 
-    def _item(self, slot: int, key: bytes) -> Item:
-        return key, self._value_of(self._values[slot][key]), self._expiries[slot].get(key)
+    def _item(self, slot: int, key: bytes) -> SnapshotItem:
+        return (
+            key,
+            self._value_from_stored_form(self._values[slot][key]),
+            self._expiries[slot].get(key),
+        )
 
     # The following methods iterate over a slot. Each takes a position (initially 0) and returns the
     # next position (0 when finished). The store may change between calls.
 
     def save_keys(
-        self, slot: int, start: int, texts: Texts | None, max_bytes: int, only_unsaved: bool
-    ) -> tuple[bytes, int, list[Item], int]:
+        self,
+        slot: int,
+        start: int,
+        texts: LongStringEncoder | None,
+        max_bytes: int,
+        only_unsaved: bool,
+    ) -> tuple[bytes, int, list[SnapshotItem], int]:
         """Read about `max_bytes` of a slot for a snapshot.
 
         Return the encoded strings, their count, the other keys and the next position. With
@@ -101,9 +110,9 @@ class SnapshotStore(AccessStats):
     def unsaved_values(self, slot: int, start: int) -> tuple[list[Any], int]:
         """Return the values of a batch of unsaved keys. Strings may be omitted."""
         values = self._values[slot]
-        return [self._value_of(values[key]) for key in self._unsaved.get(slot, ())], 0
+        return [self._value_from_stored_form(values[key]) for key in self._unsaved.get(slot, ())], 0
 
-    def skip_keys(self, slot: int, start: int) -> int:
+    def mark_batch_saved(self, slot: int, start: int) -> int:
         """Mark a batch of keys as saved."""
         self._unsaved.pop(slot, None)
         return 0

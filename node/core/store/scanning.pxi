@@ -1,6 +1,6 @@
 """Functions for SCAN and related commands. See `scanning.py`."""
 
-from ..values.scanning import SLOT_KEYS_MAX, parse_cursor
+from ..values.scanning import SINGLE_STEP_SLOT_KEYS_MAX, parse_cursor
 
 
 cdef int64_t parse_scan_cursor(Slice text) except -1:
@@ -16,14 +16,14 @@ cdef int reply_scan(
     cdef Store store = call.store
     cdef uint64_t threshold = cursor // SLOT_COUNT
     cdef uint32_t slot = cursor % SLOT_COUNT, first = 0, last = SLOT_COUNT
-    cdef int64_t max_count = SLOT_KEYS_MAX
+    cdef int64_t max_count = SINGLE_STEP_SLOT_KEYS_MAX
     cdef size_t before
     cdef Buffer *entries = &call.text
     cdef ScanResults found = None
     if pattern:
         found = ScanResults.__new__(ScanResults)
         found.set_pattern(call.args[pattern])
-        _, first, last = read_pattern(copy_to_bytes(&call.args[pattern]))
+        _, first, last = matcher_and_slot_range(copy_to_bytes(&call.args[pattern]))
     first, last = store.next_non_empty_slot(max(slot, first)), <uint32_t>min(<int64_t>last, end)
     if first != slot:
         threshold, slot = 0, first
@@ -58,7 +58,7 @@ cdef int reply_matching_keys(Call call, ScanResults found, bytes kind) except -1
         elif kind is None or type_name_of(store, entry).lower() == kind:
             entries[count] = entry
             count += 1
-    if dead and store.effects.observed and not call.records_events:
+    if dead and store.effects.has_consumers and not call.records_events:
         raise EXPIRED_KEY_ERROR
     call.reply_array(count)
     for entry in entries[:count]:

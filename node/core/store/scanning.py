@@ -10,7 +10,7 @@ from typing import Any
 
 from ....slots.hashing import SLOT_COUNT
 from ...values.numbers import format_double_17g, format_double_shortest
-from ...values.scanning import SLOT_KEYS_MAX, parse_cursor, read_pattern
+from ...values.scanning import SINGLE_STEP_SLOT_KEYS_MAX, matcher_and_slot_range, parse_cursor
 from ..call.call import INTEGER_MAXIMUM, Call, Slice
 
 #: A hash, a set or a sorted set; see `values.scancursor`.
@@ -32,7 +32,7 @@ def reply_scan(call: Call, cursor: int, end: int, count: int, pattern: int, kind
     `pattern` and `kind` are the indexes of the MATCH and TYPE arguments, or 0 if absent.
     """
     store = call.client.db
-    matches, first, last = read_pattern(call.arg(pattern) if pattern else b"*")
+    matches, first, last = matcher_and_slot_range(call.arg(pattern) if pattern else b"*")
     threshold, slot = divmod(cursor, SLOT_COUNT)
     if slot < first:
         threshold, slot = 0, first
@@ -45,7 +45,7 @@ def reply_scan(call: Call, cursor: int, end: int, count: int, pattern: int, kind
             cursor = slot
             break
         start = threshold if slot == first else 0
-        threshold, found = store.scan_slot(slot, start, max(count, SLOT_KEYS_MAX))
+        threshold, found = store.scan_slot(slot, start, max(count, SINGLE_STEP_SLOT_KEYS_MAX))
         count -= len(found)
         keys += found if matches is None else filter(matches, found)
         if threshold:
@@ -71,7 +71,7 @@ def reply_collection_scan(
     A compact collection is returned in a single step.
     """
     cursor, members = (0, value.in_order()) if value.is_compact else value.scan(cursor, count)
-    matches = read_pattern(call.arg(pattern))[0] if pattern else None
+    matches = matcher_and_slot_range(call.arg(pattern))[0] if pattern else None
     # Redis formats scores differently when the sorted set uses the compact encoding.
     text_of = format_double_shortest if value.is_compact else format_double_17g
     texts: list[bytes] = []

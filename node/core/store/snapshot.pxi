@@ -218,12 +218,12 @@ cdef int add_rdb_string_key(AccessStats store, Entry *entry, Buffer *buffer, siz
         code, expire_at_ms = <char>OPCODE_EXPIRETIME_MS, expiry_of(entry)
         add(buffer, &code, 1)
         add(buffer, <char *>&expire_at_ms, 8)
-    if store.access_metric == FREQUENCY:
+    if store.access_metric == TRACK_FREQUENCY:
         code = <char>OPCODE_FREQ
         add(buffer, &code, 1)
         code = <char>store.counter_of(entry)
         add(buffer, &code, 1)
-    elif store.access_metric != IDLE_TIME_ONLY:
+    elif store.access_metric != TRACK_IDLE_TIME_ONLY:
         code = <char>OPCODE_IDLE
         add(buffer, &code, 1)
         add_rdb_length(buffer, store.idle_of(entry))

@@ -5,7 +5,7 @@ from functools import cache
 
 
 @cache
-def _crc64() -> Callable[..., int]:
+def _make_crc64_function() -> Callable[..., int]:
     # Imported lazily, because the in-browser cluster simulation runs without crcmod.
     import crcmod
 
@@ -18,7 +18,7 @@ def checksum(data: bytes, before: int = 0) -> int:
 
     `before` is the checksum of all preceding data.
     """
-    return _crc64()(data, before)
+    return _make_crc64_function()(data, before)
 
 
 def decode_rdb_strings(data: bytes, start: int, end: int, count: int) -> tuple[list[bytes], int]:

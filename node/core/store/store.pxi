@@ -13,7 +13,7 @@ cdef class Store(SnapshotStore):
 
     cdef public EffectsBase effects
     cdef readonly bint tracks_collection_sizes
-    cdef public Limits limits
+    cdef public EncodingLimits limits
     #: Set on replicas, which rely on their primary to expire keys.
     cdef public bint is_replica
     cdef public Codec codec
@@ -31,10 +31,10 @@ cdef class Store(SnapshotStore):
     def _on_expired(self, key):
         pass
 
-    def _on_opened(self, key):
+    def _on_value_unpacked(self, key):
         pass
 
-    def _on_overflow(self, key):
+    def _on_decompressed_over_budget(self, key):
         pass
 
     def _on_event(self, key, kind, event):
@@ -46,7 +46,7 @@ cdef class Store(SnapshotStore):
     def _on_change(self, key, kind, event):
         pass
 
-    def _on_collection(self, key, value):
+    def _on_collection_stored(self, key, value):
         pass
 
     def _type_name(self, value):
@@ -55,7 +55,7 @@ cdef class Store(SnapshotStore):
     def _measure_value(self, value):
         raise NotImplementedError
 
-    def _packed(self, value):
+    def _serialize_extension_value(self, value):
         return None
 
     # --- reading ----------------------------------------------------------------------------------
@@ -83,7 +83,7 @@ cdef class Store(SnapshotStore):
         collection.keep()
         return collection
 
-    def stored(self, bytes key):
+    def get_even_if_expired(self, bytes key):
         cdef Entry *entry = self.find_object(key).entry
         return None if entry == NULL else self.value_object(entry)
 
@@ -115,7 +115,7 @@ cdef class Store(SnapshotStore):
         value = self.value_object(entry_ref.entry)
         if may_change and was_packed and type(value) is not bytes:
             self._replace(&entry_ref, key, value)
-            self._on_opened(key)
+            self._on_value_unpacked(key)
         return value
 
     cdef object _get(self, bytes key):
@@ -130,19 +130,19 @@ cdef class Store(SnapshotStore):
             entry_ref.entry = NULL
         self.record_read(&entry_ref, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key), False)
 
-    def for_write(self, bytes key):
+    def get_for_write(self, bytes key):
         return self._use(key, True)
 
     def get(self, bytes key):
         return self._get(key)
 
-    def string(self, bytes key):
+    def get_string(self, bytes key):
         return string_or_error(self._get(key))
 
     def string_for_write(self, bytes key):
         return string_or_error(self._use(key, True))
 
-    def typed(self, bytes key, kind):
+    def get_typed(self, bytes key, kind):
         return check_type(self._get(key), kind)
 
     def typed_for_write(self, bytes key, kind):
@@ -223,7 +223,7 @@ cdef class Store(SnapshotStore):
         if freed != NULL:
             Py_DECREF(<object>freed)
         if is_memory_full and is_raw(self.codec, entry):
-            self._on_overflow(key_object(entry))
+            self._on_decompressed_over_budget(key_object(entry))
         return 0
 
     cdef int write_object(
@@ -239,9 +239,9 @@ cdef class Store(SnapshotStore):
                    <char *>&reference, sizeof(ObjectRef), expire_at_ms, OBJECT)
         Py_INCREF(value)
         if is_memory_full:
-            self._on_overflow(key)
+            self._on_decompressed_over_budget(key)
         elif self.codec is not None and type(value) is bytearray and len(value) <= STRING_MAX:
-            self._on_opened(key)
+            self._on_value_unpacked(key)
         return 0
 
     def set(self, bytes key, value):
@@ -254,9 +254,9 @@ cdef class Store(SnapshotStore):
             entry_ref = self.find_object(key)
         self.write_object(&entry_ref, key, value, NO_EXPIRY)
         if type(value) is not bytes:
-            self._on_collection(key, value)
+            self._on_collection_stored(key, value)
 
-    def put(self, bytes key, value):
+    def set_keeping_ttl(self, bytes key, value):
         cdef EntryRef entry_ref = self.find_object(key)
         if entry_ref.is_expired:
             self._on_expired(key)
@@ -279,11 +279,11 @@ cdef class Store(SnapshotStore):
             entry_ref.entry.access = access << 8 | (entry_ref.entry.access & 255)
         return 0
 
-    def replace(self, bytes key, value):
+    def set_without_event(self, bytes key, value):
         cdef EntryRef entry_ref = self.find_object(key)
         self._replace(&entry_ref, key, value)
 
-    def pack(self, bytes key):
+    def pack_value_inline(self, bytes key):
         cdef EntryRef entry_ref = self.find_object(key)
         cdef Buffer text
         cdef uint32_t access, kind
@@ -306,7 +306,7 @@ cdef class Store(SnapshotStore):
         cdef char number
         if isinstance(value, Collection):
             return (<Collection>value).kind() if (<Collection>value).pack(text) else 0
-        packed = self._packed(value)
+        packed = self._serialize_extension_value(value)
         if packed is None or PyBytes_GET_SIZE(packed) >= STRING_MAX:
             return 0
         if type(value) not in PACKED_CLASSES:
@@ -328,11 +328,11 @@ cdef class Store(SnapshotStore):
         self.drop(&entry_ref)
         return True
 
-    def changed(self, bytes key, kind, event, long long count=1):
+    def record_change(self, bytes key, kind, event, long long count=1):
         self.effects.dirty += count
         self.stamp_changed(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
         if self.tracks_collection_sizes:
-            self.remeasure(key)
+            self.update_collection_size(key)
         if self.effects.wants_events:
             self._on_change(key, kind, event)
 
@@ -387,7 +387,7 @@ cdef class Store(SnapshotStore):
         items.store, items.slot = self, slot % SLOT_COUNT
         return items
 
-    def can_adopt(self, uint32_t slot, Store other not None):
+    def can_adopt_slot(self, uint32_t slot, Store other not None):
         return (not self.slots[slot % SLOT_COUNT].capacity
             and self.tracks_collection_sizes == other.tracks_collection_sizes
                 and (not self.count or not memcmp(self.secret, other.secret, sizeof(self.secret))))
@@ -398,7 +398,7 @@ cdef class Store(SnapshotStore):
         cdef SlotIterator walk
         cdef Entry *entry
         slot %= SLOT_COUNT
-        if self.can_adopt(slot, other):
+        if self.can_adopt_slot(slot, other):
             self.secret[0], self.secret[1] = other.secret[0], other.secret[1]
             other._detach(slot, &table)
             self.slots[slot] = table
@@ -425,7 +425,7 @@ cdef class Store(SnapshotStore):
         self.volatile_key_count += entry.shape & VOLATILE
         self.count_bytes(memory_of(entry))
 
-    def exchange(self, Store other):
+    def swap_keys_with(self, Store other):
         cdef int64_t difference = other.used_bytes - self.used_bytes
         cdef uint64_t groups[GROUPS]
         self.slots, other.slots = other.slots, self.slots
@@ -440,7 +440,7 @@ cdef class Store(SnapshotStore):
         self.tracks_collection_sizes, other.tracks_collection_sizes = (
             other.tracks_collection_sizes, self.tracks_collection_sizes)
         self.access_metric, other.access_metric = other.access_metric, self.access_metric
-        self.adaptive, other.adaptive = other.adaptive, self.adaptive
+        self.adaptive_policy, other.adaptive_policy = other.adaptive_policy, self.adaptive_policy
         self.pool_count = other.pool_count = 0
         self.defrag, other.defrag = other.defrag, self.defrag
         self.count_bytes(difference)
@@ -493,7 +493,7 @@ cdef class Store(SnapshotStore):
             return allocation_size(entry_size(entry)) + 10
         return memory_of(entry) + 10
 
-    def measure(self, bint is_enabled):
+    def set_collection_accounting(self, bint is_enabled):
         cdef Entry *entry
         if is_enabled == self.tracks_collection_sizes:
             return
@@ -504,7 +504,7 @@ cdef class Store(SnapshotStore):
                 if entry.shape & OBJECT:
                     self._record_size(key, self.value_object(entry))
 
-    def remeasure(self, bytes key):
+    def update_collection_size(self, bytes key):
         cdef Entry *entry = self.find_object(key).entry
         if self.tracks_collection_sizes and entry != NULL and entry.shape & OBJECT:
             self._record_size(key, self.value_object(entry))

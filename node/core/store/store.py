@@ -8,8 +8,8 @@ from typing import Any, Final, TypeVar
 
 from ....slots.hashing import SLOT_COUNT, key_slot
 from ...errors import WRONG_TYPE
-from ..state import KEY_BYTES, LIFETIME_BYTES, ClockBase, EffectsBase, MemoryBudget
-from .codec import INLINE, Compressed
+from ..state import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES, ClockBase, EffectsBase, MemoryBudget
+from .codec import INLINE_STORED_TYPES, Compressed
 from .compression import CompressingStore
 from .removed import RemovedKeys
 
@@ -19,10 +19,10 @@ T = TypeVar("T")
 
 #: Each key is accounted as an allocation with a header, rounded up to 16 bytes, plus a word in its
 #: slot's table.
-_HEADER_BYTES: Final = 8
-_STEP_BYTES: Final = 16
+_ENTRY_HEADER_BYTES: Final = 8
+_ALLOCATION_ALIGNMENT_BYTES: Final = 16
 #: The hash bits that determine the order in which `scan_slot` returns keys.
-_SCAN_MASK: Final = (1 << 19) - 1
+_SCAN_ORDER_HASH_MASK: Final = (1 << 19) - 1
 #: The maximum number of keys sampled to estimate a slot's memory usage.
 _MEMORY_SAMPLE_KEYS: Final = 32
 
@@ -48,7 +48,7 @@ class Store(CompressingStore):
         #: A replica never deletes expired keys itself, but waits for the primary's DEL.
         self.is_replica = False
         #: The last measured size of each collection.
-        self._sizes: dict[bytes, int] = {}
+        self._collection_sizes: dict[bytes, int] = {}
 
     # --- hooks for the subclass -------------------------------------------------------------------
 
@@ -64,7 +64,7 @@ class Store(CompressingStore):
     def _on_change(self, key: bytes, kind: str, event: bytes) -> None:
         """Record a change. Only called if `effects.wants_events` is set."""
 
-    def _on_collection(self, key: bytes, value: Value) -> None:
+    def _on_collection_stored(self, key: bytes, value: Value) -> None:
         """Handle a newly stored collection."""
 
     def _type_name(self, value: Value) -> bytes:
@@ -77,16 +77,16 @@ class Store(CompressingStore):
 
     # --- reading ---------------------------------------------------------------------------------
 
-    def stored(self, key: bytes) -> Value | None:
+    def get_even_if_expired(self, key: bytes) -> Value | None:
         """Return the value stored under `key`, even if it is packed or has expired."""
         value = self._values[key_slot(key)].get(key)
-        return self._value_of(value) if type(value) is Compressed else value
+        return self._value_from_stored_form(value) if type(value) is Compressed else value
 
     def _stored_form_of(self, key: bytes) -> Value | None:
-        """Like `stored`, but don't expand a compressed value."""
+        """Like `get_even_if_expired`, but don't expand a compressed value."""
         return self._values[key_slot(key)].get(key)
 
-    def holds(self, key: bytes) -> bool:
+    def contains_even_if_expired(self, key: bytes) -> bool:
         """Return whether `key` is present, even if it has expired."""
         return key in self._values[key_slot(key)]
 
@@ -105,17 +105,17 @@ class Store(CompressingStore):
         ):
             self._on_expired(key)
             return None
-        return self._value_of(value) if type(value) is Compressed else value
+        return self._value_from_stored_form(value) if type(value) is Compressed else value
 
-    def for_write(self, key: bytes) -> Value | None:
+    def get_for_write(self, key: bytes) -> Value | None:
         """Return the value of `key` for modification, without counting a hit or a miss."""
         value = self.lookup_no_touch(key)
         if value is None:
             return None
-        self.preserve_key(key)
+        self.save_key_before_change(key)
         self._touch(key)
         if type(value) is not bytes:
-            self._open(key, value)
+            self._unpack_for_write(key, value)
         return value
 
     def get(self, key: bytes) -> Value | None:
@@ -125,29 +125,29 @@ class Store(CompressingStore):
         if value is not None:
             self._touch(key)
             if self.codec is not None:
-                self._thaw_if_hot(self.codec, key, value)
+                self._store_decompressed_if_hot(self.codec, key, value)
             return value
-        if self.adaptive is not None and not self.is_no_touch:
-            self.adaptive.on_miss(self._identity_of(key))
+        if self.adaptive_policy is not None and not self.is_no_touch:
+            self.adaptive_policy.on_miss(self._key_hash(key))
         if self.effects.wants_misses:
             self._on_event(key, "m", b"keymiss")
         return None
 
-    def string(self, key: bytes) -> bytes | bytearray | None:
+    def get_string(self, key: bytes) -> bytes | bytearray | None:
         """Like `get`, for commands that read strings."""
-        return _string(self.get(key))
+        return _require_string_type(self.get(key))
 
     def string_for_write(self, key: bytes) -> bytes | bytearray | None:
-        """Like `for_write`, for commands that modify strings."""
-        return _string(self.for_write(key))
+        """Like `get_for_write`, for commands that modify strings."""
+        return _require_string_type(self.get_for_write(key))
 
-    def typed(self, key: bytes, kind: type[T]) -> T | None:
+    def get_typed(self, key: bytes, kind: type[T]) -> T | None:
         """Like `get`, for commands that read a collection of one class."""
         return _check_type(self.get(key), kind)
 
     def typed_for_write(self, key: bytes, kind: type[T]) -> T | None:
-        """Like `for_write`, for commands that modify a collection of one class."""
-        return _check_type(self.for_write(key), kind)
+        """Like `get_for_write`, for commands that modify a collection of one class."""
+        return _check_type(self.get_for_write(key), kind)
 
     # --- writing ---------------------------------------------------------------------------------
 
@@ -156,33 +156,33 @@ class Store(CompressingStore):
         slot = key_slot(key)
         if self.effects.wants_misses and key in self._values[slot]:
             self._on_overwriting(key, value)
-        self._emit_events(slot, key)
+        self._emit_new_key_event(slot, key)
         is_new = self._store(slot, key, value)
         if self._expiries[slot].pop(key, None) is not None:
             self.volatile_key_count -= 1
-            self._count(-LIFETIME_BYTES)
-        self._stamp_written(key, is_new, is_access=True)
+            self._add_used_bytes(-TTL_OVERHEAD_BYTES)
+        self._record_write(key, is_new, is_access=True)
         if type(value) is not bytes:
-            self._on_collection(key, value)
+            self._on_collection_stored(key, value)
 
-    def put(self, key: bytes, value: Value) -> None:
+    def set_keeping_ttl(self, key: bytes, value: Value) -> None:
         """Store a value, preserving the TTL of an existing key.
 
-        This doesn't record an access, because `for_write` has already done so.
+        This doesn't record an access, because `get_for_write` has already done so.
         """
         slot = key_slot(key)
         if self._values[slot].get(key) is not None and self.lookup_no_touch(key) is None:
-            self.remove(key)  # Don't inherit the expired TTL.
-        self._emit_events(slot, key)
-        self._stamp_written(key, self._store(slot, key, value), is_access=False)
+            self.remove_even_if_expired(key)  # Don't inherit the expired TTL.
+        self._emit_new_key_event(slot, key)
+        self._record_write(key, self._store(slot, key, value), is_access=False)
 
-    def _emit_events(self, slot: int, key: bytes) -> None:
+    def _emit_new_key_event(self, slot: int, key: bytes) -> None:
         if self.effects.wants_misses and key not in self._values[slot]:
             self._on_event(key, "n", b"new")
 
-    def replace(self, key: bytes, value: Value) -> None:
+    def set_without_event(self, key: bytes, value: Value) -> None:
         """Store a converted or loaded value without triggering an event."""
-        self._stamp_written(key, self._store(key_slot(key), key, value), is_access=False)
+        self._record_write(key, self._store(key_slot(key), key, value), is_access=False)
 
     def load_strings(self, data: bytes, start: int, oldest_ms: int) -> tuple[int, int]:
         """Load consecutive string keys from a snapshot. Return the end offset and their count.
@@ -194,7 +194,7 @@ class Store(CompressingStore):
 
     def _store(self, slot: int, key: bytes, value: Value) -> bool:
         """Store a value and return whether the key is new."""
-        self.preserve_key(key, may_change=False)
+        self.save_key_before_change(key, may_change=False)
         if self.codec is None:
             return self._put_stored_form(slot, key, value)
         return self._write_with_codec(self.codec, slot, key, value)
@@ -203,35 +203,35 @@ class Store(CompressingStore):
         values = self._values[slot]
         old = values.get(key)
         if old is None:
-            self._count(KEY_BYTES)
+            self._add_used_bytes(KEY_OVERHEAD_BYTES)
         else:
-            self._count(-self._entry_bytes(key, old))
+            self._add_used_bytes(-self._entry_bytes(key, old))
         values[key] = form
-        if self.tracks_collection_sizes and type(form) not in INLINE:
-            self._sizes[key] = self._measure_value(form)
-        elif self._sizes:
-            self._sizes.pop(key, None)
-        self._count(self._entry_bytes(key, form))
+        if self.tracks_collection_sizes and type(form) not in INLINE_STORED_TYPES:
+            self._collection_sizes[key] = self._measure_value(form)
+        elif self._collection_sizes:
+            self._collection_sizes.pop(key, None)
+        self._add_used_bytes(self._entry_bytes(key, form))
         return old is None
 
     def delete(self, key: bytes) -> bool:
         """Delete a key and return whether it existed."""
-        return self.lookup_no_touch(key) is not None and self.remove(key)
+        return self.lookup_no_touch(key) is not None and self.remove_even_if_expired(key)
 
-    def remove(self, key: bytes, is_evicted: bool = False) -> bool:
+    def remove_even_if_expired(self, key: bytes, is_evicted: bool = False) -> bool:
         """Remove a key, even if it has expired, and return whether it was present."""
-        self.preserve_key(key, may_change=False)
+        self.save_key_before_change(key, may_change=False)
         slot = key_slot(key)
         if key not in self._values[slot]:
             return False
         self._record_removal(key, is_evicted)
         value = self._values[slot].pop(key)
-        self._count(-self._entry_bytes(key, value) - KEY_BYTES)
+        self._add_used_bytes(-self._entry_bytes(key, value) - KEY_OVERHEAD_BYTES)
         if self._expiries[slot].pop(key, None) is not None:
             self.volatile_key_count -= 1
-            self._count(-LIFETIME_BYTES)
-        self._stamps.pop(key, None)
-        self._sizes.pop(key, None)
+            self._add_used_bytes(-TTL_OVERHEAD_BYTES)
+        self._access_stamps.pop(key, None)
+        self._collection_sizes.pop(key, None)
         self._incompressible_keys.discard(key)
         return True
 
@@ -239,8 +239,12 @@ class Store(CompressingStore):
         """Remove several keys and return the values that may be slow to free."""
         values = [self._stored_form_of(key) for key in keys]
         for key in keys:
-            self.remove(key, is_evicted)
-        return [value for value in values if value is not None and type(value) not in INLINE]
+            self.remove_even_if_expired(key, is_evicted)
+        return [
+            value
+            for value in values
+            if value is not None and type(value) not in INLINE_STORED_TYPES
+        ]
 
     def evict(self, target_bytes: int, max_count: int) -> tuple[list[bytes], list[Value]]:
         """Evict up to `max_count` keys, stopping once memory usage is within `target_bytes`.
@@ -249,14 +253,16 @@ class Store(CompressingStore):
         """
         budget, keys, values = self.budget, list[bytes](), []
         while len(keys) < max_count and budget.used_bytes > target_bytes:
-            found = self.victim(budget.order, budget.only_volatile, budget.samples)
+            found = self.pick_eviction_victim(
+                budget.eviction_order, budget.only_volatile, budget.eviction_samples
+            )
             if found is None:
                 break
             keys.append(found[1])
             values += self.remove_many([found[1]], True)
         return keys, values
 
-    def changed(self, key: bytes, kind: str, event: bytes, count: int = 1) -> None:
+    def record_change(self, key: bytes, kind: str, event: bytes, count: int = 1) -> None:
         """Report a change. Commands must call this after modifying each key.
 
         `kind` is the class letter of the keyspace event ($ l s h z t x e g ...), and `event` is its
@@ -267,7 +273,7 @@ class Store(CompressingStore):
         self.effects.dirty += count
         self.record_modification(key)
         if self.tracks_collection_sizes:
-            self.remeasure(key)
+            self.update_collection_size(key)
         if self.effects.wants_events:
             self._on_change(key, kind, event)
 
@@ -282,20 +288,20 @@ class Store(CompressingStore):
         slot = key_slot(key)
         if key not in self._values[slot]:
             return
-        self.preserve_key(key)
+        self.save_key_before_change(key)
         ends = self._expiries[slot]
         if key not in ends:
             self.volatile_key_count += 1
-            self._count(LIFETIME_BYTES)
+            self._add_used_bytes(TTL_OVERHEAD_BYTES)
         ends[key] = at_ms
 
     def persist(self, key: bytes) -> bool:
         """Remove a key's TTL and return whether it had one."""
-        self.preserve_key(key)
+        self.save_key_before_change(key)
         if self._expiries[key_slot(key)].pop(key, None) is None:
             return False
         self.volatile_key_count -= 1
-        self._count(-LIFETIME_BYTES)
+        self._add_used_bytes(-TTL_OVERHEAD_BYTES)
         return True
 
     def find_expired(self, slot: int, max_count: int) -> tuple[int, int, list[bytes]]:
@@ -328,9 +334,9 @@ class Store(CompressingStore):
         omits them.
         """
         first = islice(chain.from_iterable(map(dict.values, self._values)), max_count)
-        return [value for value in first if type(value) not in INLINE]
+        return [value for value in first if type(value) not in INLINE_STORED_TYPES]
 
-    def keys_in_slot(self, slot: int) -> int:
+    def count_keys_in_slot(self, slot: int) -> int:
         """Return the number of keys in a slot."""
         return len(self._values[slot])
 
@@ -341,9 +347,9 @@ class Store(CompressingStore):
         for key in keys:
             value = self._stored_form_of(key)
             size += self.entry_bytes(key)
-            if type(value) not in INLINE:
-                size += self._sizes.get(key) or self._measure_value(value)
-        return size * self.keys_in_slot(slot) // len(keys) if keys else 0
+            if type(value) not in INLINE_STORED_TYPES:
+                size += self._collection_sizes.get(key) or self._measure_value(value)
+        return size * self.count_keys_in_slot(slot) // len(keys) if keys else 0
 
     def keys_of_slot(self, slot: int, max_count: int = 1 << 62) -> list[bytes]:
         """Return up to `max_count` keys from a slot."""
@@ -355,7 +361,7 @@ class Store(CompressingStore):
         """
         ends = self._expiries[slot]
         for key, value in self._values[slot].items():
-            yield key, self._value_of(value), ends.get(key)
+            yield key, self._value_from_stored_form(value), ends.get(key)
 
     def non_empty_slots(
         self, first: int = 0, end: int = SLOT_COUNT, max_count: int = SLOT_COUNT
@@ -371,7 +377,7 @@ class Store(CompressingStore):
         remaining = [
             (order, key)
             for key in self._values[slot]
-            if (order := zlib.crc32(key) & _SCAN_MASK) >= threshold
+            if (order := zlib.crc32(key) & _SCAN_ORDER_HASH_MASK) >= threshold
         ]
         if len(remaining) <= count:
             return 0, [key for _, key in remaining]
@@ -399,18 +405,18 @@ class Store(CompressingStore):
             if not values:
                 continue
             for key, value in values.items():
-                self._count(-self._entry_bytes(key, value) - KEY_BYTES)
-                self._stamps.pop(key, None)
-                self._sizes.pop(key, None)
+                self._add_used_bytes(-self._entry_bytes(key, value) - KEY_OVERHEAD_BYTES)
+                self._access_stamps.pop(key, None)
+                self._collection_sizes.pop(key, None)
                 self._incompressible_keys.discard(key)
-            self._count(-LIFETIME_BYTES * len(ends))
+            self._add_used_bytes(-TTL_OVERHEAD_BYTES * len(ends))
             self.volatile_key_count -= len(ends)
             taken.append(values)
             self._unsaved.pop(slot, None)
             self._values[slot], self._expiries[slot] = {}, {}
         return RemovedKeys(taken)
 
-    def can_adopt(self, slot: int, other: "Store") -> bool:
+    def can_adopt_slot(self, slot: int, other: "Store") -> bool:
         """Return whether `adopt_slot` can move the keys as is, preserving their unsaved state."""
         return not self._values[slot]
 
@@ -420,12 +426,12 @@ class Store(CompressingStore):
             self._store(slot, key, form)
             if (expire_at_ms := other._expiries[slot].get(key)) is not None:
                 self.set_expiry(key, expire_at_ms)
-            self._stamps[key] = self._loaded_stamp(other._stamps[key])
+            self._access_stamps[key] = self._stamp_for_loaded_key(other._access_stamps[key])
         if slot in other._unsaved:
             self._unsaved[slot] = other._unsaved[slot]
         Store.take_slots(other, [slot])
 
-    def exchange(self, other: "Store") -> None:
+    def swap_keys_with(self, other: "Store") -> None:
         """Exchange the keys of two stores."""
         for name in (
             "_values",
@@ -447,14 +453,16 @@ class Store(CompressingStore):
 
     # --- memory ----------------------------------------------------------------------------------
 
-    def _count(self, more_bytes: int) -> None:
+    def _add_used_bytes(self, more_bytes: int) -> None:
         self.used_bytes += more_bytes
         self.budget.used_bytes += more_bytes
 
     def _entry_bytes(self, key: bytes, value: Value) -> int:
-        length = len(value) if type(value) in INLINE else 2 * _HEADER_BYTES
-        size = _HEADER_BYTES + len(key) + length + _HEADER_BYTES
-        return -(-size // _STEP_BYTES) * _STEP_BYTES + self._sizes.get(key, 0)
+        length = len(value) if type(value) in INLINE_STORED_TYPES else 2 * _ENTRY_HEADER_BYTES
+        size = _ENTRY_HEADER_BYTES + len(key) + length + _ENTRY_HEADER_BYTES
+        return -(
+            -size // _ALLOCATION_ALIGNMENT_BYTES
+        ) * _ALLOCATION_ALIGNMENT_BYTES + self._collection_sizes.get(key, 0)
 
     def defrag_some(self, work: int, moves_all: bool = False) -> bool:
         """Run one defragmentation step, and return False once the pass is complete.
@@ -465,38 +473,42 @@ class Store(CompressingStore):
         return False
 
     def _eviction_bytes_of(self, key: bytes) -> int:
-        return self._entry_bytes(key, self._stored_form_of(key)) + KEY_BYTES
+        return self._entry_bytes(key, self._stored_form_of(key)) + KEY_OVERHEAD_BYTES
 
     def entry_bytes(self, key: bytes) -> int:
         """Return a key's memory usage, without the contents of an uncompressed collection."""
         value = self._stored_form_of(key)
-        size = 0 if value is None else self._entry_bytes(key, value) + KEY_BYTES
+        size = 0 if value is None else self._entry_bytes(key, value) + KEY_OVERHEAD_BYTES
         has_ttl = key in self._expiries[key_slot(key)]
-        return size - self._sizes.get(key, 0) + LIFETIME_BYTES * has_ttl
+        return size - self._collection_sizes.get(key, 0) + TTL_OVERHEAD_BYTES * has_ttl
 
-    def measure(self, is_enabled: bool) -> None:
+    def set_collection_accounting(self, is_enabled: bool) -> None:
         """Enable or disable memory accounting for collections. Enabling it visits every key."""
         if is_enabled == self.tracks_collection_sizes:
             return
         self.tracks_collection_sizes = is_enabled
-        self._count(-sum(self._sizes.values()))
-        self._sizes.clear()
+        self._add_used_bytes(-sum(self._collection_sizes.values()))
+        self._collection_sizes.clear()
         if is_enabled:
             for values in self._values:
                 for key, value in values.items():
-                    if type(value) not in INLINE:
-                        self.remeasure(key)
+                    if type(value) not in INLINE_STORED_TYPES:
+                        self.update_collection_size(key)
 
-    def remeasure(self, key: bytes) -> None:
+    def update_collection_size(self, key: bytes) -> None:
         """Update the recorded size of a collection that may have been modified."""
         value = self._stored_form_of(key)
-        if value is not None and type(value) not in INLINE and self.tracks_collection_sizes:
+        if (
+            value is not None
+            and type(value) not in INLINE_STORED_TYPES
+            and self.tracks_collection_sizes
+        ):
             size = self._measure_value(value)
-            self._count(size - self._sizes.get(key, 0))
-            self._sizes[key] = size
+            self._add_used_bytes(size - self._collection_sizes.get(key, 0))
+            self._collection_sizes[key] = size
 
 
-def _string(value: Value | None) -> bytes | bytearray | None:
+def _require_string_type(value: Value | None) -> bytes | bytearray | None:
     if value is None or type(value) is bytes or type(value) is bytearray:
         return value
     raise WRONG_TYPE

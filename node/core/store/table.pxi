@@ -64,9 +64,9 @@ cdef class Table:
     cdef uint64_t rng_state
     cdef public ClockBase clock
     cdef public MemoryBudget budget
-    cdef readonly AdaptivePolicy adaptive
-    cdef public ReuseSample reuse
-    cdef public int64_t salt
+    cdef readonly AdaptivePolicy adaptive_policy
+    cdef public ReuseSample reuse_sample
+    cdef public int64_t database_hash_salt
     cdef readonly long long volatile_key_count, used_bytes
 
     def __cinit__(self, *args, **options):
@@ -158,12 +158,12 @@ cdef class Table:
 
     cdef inline int64_t identity_of(self, const char *key, size_t size) noexcept:
         """Return a 63-bit hash of a key in this database. Its top bits are `EntryRef.hash`."""
-        return <int64_t>(siphash64(key, size, self.secret) >> 1) ^ self.salt
+        return <int64_t>(siphash64(key, size, self.secret) >> 1) ^ self.database_hash_salt
 
     cdef inline bint is_in_reuse_sample(self, EntryRef *entry_ref) noexcept:
-        return self.reuse is not None and entry_ref.hash < self.reuse.threshold
+        return self.reuse_sample is not None and entry_ref.hash < self.reuse_sample.sampling_hash_threshold
 
-    def holds(self, bytes key):
+    def contains_even_if_expired(self, bytes key):
         return self.find_object(key).entry != NULL
 
     def expiry(self, bytes key):
@@ -318,11 +318,12 @@ cdef class Table:
     cdef int _record_removal(self, EntryRef *entry_ref, bint is_evicted) except -1:
         cdef Entry *entry = entry_ref.entry
         cdef int64_t identity = self.identity_of(key_of(entry), key_size(entry))
-        if self.adaptive is not None and (entry.shape & VOLATILE or not self.budget.only_volatile):
-            self.adaptive.on_removal_in_c(
+        if self.adaptive_policy is not None and (
+                entry.shape & VOLATILE or not self.budget.only_volatile):
+            self.adaptive_policy.on_removal_in_c(
                 identity, entry.access >> 8, eviction_bytes_of(entry) if is_evicted else 0)
         if not is_evicted and self.is_in_reuse_sample(entry_ref):
-            self.reuse.on_use_in_c(identity, 0)
+            self.reuse_sample.on_use_in_c(identity, 0)
         return 0
 
     cdef int drop(self, EntryRef *entry_ref, bint is_evicted=False) except -1:
@@ -332,7 +333,7 @@ cdef class Table:
         cdef uint32_t index = entry_ref.index
         cdef Entry *entry = entry_ref.entry
         self.preserve(entry_ref, False)
-        if self.adaptive is not None or self.is_in_reuse_sample(entry_ref):
+        if self.adaptive_policy is not None or self.is_in_reuse_sample(entry_ref):
             self._record_removal(entry_ref, is_evicted)
         slot = self.table_at(entry_ref)
         while (index + 1 < slot.capacity and slot.table_words[index + 1]
@@ -356,7 +357,7 @@ cdef class Table:
         free_entry(entry)
         return 0
 
-    def remove(self, bytes key):
+    def remove_even_if_expired(self, bytes key):
         cdef EntryRef entry_ref = self.find_object(key)
         if entry_ref.entry == NULL:
             return False
@@ -384,7 +385,7 @@ cdef class Table:
     def key_count(self):
         return self.count
 
-    def keys_in_slot(self, uint32_t slot):
+    def count_keys_in_slot(self, uint32_t slot):
         return self.slots[slot % SLOT_COUNT].count
 
     def keys_of_slot(self, uint32_t slot, uint64_t max_count=<uint64_t>1 << 62):

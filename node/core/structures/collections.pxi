@@ -11,7 +11,7 @@ cdef class Collection:
 
     #: The total memory allocated by this collection.
     cdef readonly int64_t used_bytes
-    cdef public Limits limits
+    cdef public EncodingLimits limits
 
     def estimate_bytes(self, samples):
         return self.used_bytes

@@ -357,7 +357,7 @@ cdef class Blocks(Collection):
         self.last.number = -1
         return 0
 
-    cdef int erase(self, int64_t index) except -1:
+    cdef int remove_at(self, int64_t index) except -1:
         """Remove an element, leaving `self.last` at the next one."""
         cdef ElementLocation *location = self._find(index)
         cdef int64_t number = location.number, size
@@ -390,7 +390,7 @@ cdef class Blocks(Collection):
         """Insert an element before `index`, which may equal the length."""
         return self._insert(index, encode_list_element(element))
 
-    cdef int put(self, int64_t index, Slice element) except -1:
+    cdef int set_at(self, int64_t index, Slice element) except -1:
         """Replace an element."""
         cdef int64_t size = encode_list_element(element)
         cdef char *at = self._text_at(index)
@@ -398,9 +398,9 @@ cdef class Blocks(Collection):
             memcpy(at, ELEMENT.at, size)
             return self.after_removal()
         self._insert(index + 1, size)
-        return self.erase(index)
+        return self.remove_at(index)
 
-    cdef int drop(self, bint at_head) noexcept:
+    cdef int remove_head_or_tail(self, bint at_head) noexcept:
         """Remove the first or the last element."""
         cdef int64_t number = self.head if at_head else self.tail - 1, size
         cdef Block *block = &self.blocks[number]

@@ -246,7 +246,7 @@ cdef class ScoreOrder(BlockList):
         self._erase(&location, 1)
         return True
 
-    cdef int remove(self, int64_t start, int64_t stop) except -1:
+    cdef int remove_rank_range(self, int64_t start, int64_t stop) except -1:
         """Remove the members in a range of ranks."""
         cdef MemberLocation location
         cdef int count, index

@@ -30,7 +30,7 @@ cdef int parse_position(Slice longitude, Slice latitude, Position *at) except -1
     return 0
 
 
-cdef double position_score(Slice longitude, Slice latitude) except? -1:
+cdef double parse_position_to_score(Slice longitude, Slice latitude) except? -1:
     cdef Position at
     parse_position(longitude, latitude, &at)
     return <double>encode_cell(at, STEPS_MAX, SOUTH_LIMIT, NORTH_LIMIT)
@@ -56,8 +56,8 @@ cdef int reply_distance(Call call, double distance) except -1:
 cdef int reply_position(Call call, double score) except -1:
     cdef Position position = position_of(score)
     call.reply_array(2)
-    call.reply_number(position.longitude)
-    return call.reply_number(position.latitude)
+    call.reply_double(position.longitude)
+    return call.reply_double(position.latitude)
 
 
 cdef int reply_geohash(Call call, double score) except -1:
@@ -91,9 +91,9 @@ cdef int farthest_first(const void *one, const void *other) noexcept nogil:
 
 @cython.final
 cdef class GeoSearch:
-    cdef int origin, shape, direction
-    cdef double width, height, unit
-    cdef int64_t limit, size, capacity
+    cdef int center_kind, shape, sort_direction
+    cdef double width, height, unit_meters
+    cdef int64_t limit, result_count, capacity
     cdef bint is_any, shows_distance, shows_hash, shows_position, stores_distance
     cdef Position middle
     cdef list corners
@@ -101,7 +101,7 @@ cdef class GeoSearch:
     cdef GeoMatch *found
 
     def __cinit__(self):
-        self.unit = 1
+        self.unit_meters = 1
 
     def __dealloc__(self):
         free(self.found)
@@ -130,28 +130,28 @@ cdef class GeoSearch:
 
     cdef int run(self, ZSetValue zset) except -1:
         cdef ScoreRange ranges[9]
-        cdef double half_width = self.width * self.unit, half_height = half_width
+        cdef double half_width = self.width * self.unit_meters, half_height = half_width
         cdef double reach = half_width
         cdef int index, count
         if not zset.size:
             return 0
         if self.shape == BOX:
             half_width, half_height = self.width / 2, self.height / 2
-            reach = sqrt(half_width * half_width + half_height * half_height) * self.unit
-            half_width, half_height = self.unit * half_width, self.unit * half_height
+            reach = sqrt(half_width * half_width + half_height * half_height) * self.unit_meters
+            half_width, half_height = self.unit_meters * half_width, self.unit_meters * half_height
         elif self.shape == POLYGON:
-            half_width = half_height = reach = self.polygon.reach_meters()
-        count = ranges_around(self.middle, half_width, half_height, reach, ranges)
+            half_width = half_height = reach = self.polygon.max_distance_meters()
+        count = score_ranges_covering(self.middle, half_width, half_height, reach, ranges)
         for index in range(count):
             if not self._find_in(zset, &ranges[index]):
                 break
         if self.shape == POLYGON:
             self._keep_enclosed()
-        if self.size and (self.direction or (self.limit and not self.is_any)):
-            qsort(self.found, self.size, sizeof(GeoMatch),
-                  farthest_first if self.direction < 0 else nearest_first)
+        if self.result_count and (self.sort_direction or (self.limit and not self.is_any)):
+            qsort(self.found, self.result_count, sizeof(GeoMatch),
+                  farthest_first if self.sort_direction < 0 else nearest_first)
         if self.limit:
-            self.size = min(self.size, self.limit)
+            self.result_count = min(self.result_count, self.limit)
         return 0
 
     cdef bint _find_in(self, ZSetValue zset, ScoreRange *scores) except -1:
@@ -170,13 +170,14 @@ cdef class GeoSearch:
                 break
             meters = self._distance_inside(position_of(score))
             if meters >= 0:
-                if self.size == self.capacity:
+                if self.result_count == self.capacity:
                     self._grow()
-                self.found[self.size].member = zset._text(&location)
-                self.found[self.size].score, self.found[self.size].meters = score, meters
-                self.found[self.size].found_order = self.size
-                self.size += 1
-                if self.is_any and self.size == self.limit and self.shape != POLYGON:
+                self.found[self.result_count].member = zset._text(&location)
+                self.found[self.result_count].score, self.found[self.result_count].meters = (
+                    score, meters)
+                self.found[self.result_count].found_order = self.result_count
+                self.result_count += 1
+                if self.is_any and self.result_count == self.limit and self.shape != POLYGON:
                     return False
             location.index += 1
             if location.index == member_count_of(zset.blocks[location.number].at):
@@ -185,7 +186,7 @@ cdef class GeoSearch:
 
     cdef double _distance_inside(self, Position position) noexcept:
         """Return a position's distance from the center, or -1 if it is outside the area."""
-        cdef double radius = self.width * self.unit, up, meters
+        cdef double radius = self.width * self.unit_meters, up, meters
         cdef Position beside
         if self.shape == CIRCLE:
             up = latitude_distance(self.middle.latitude, position.latitude)
@@ -197,7 +198,7 @@ cdef class GeoSearch:
         if self.shape == BOX:
             beside = Position(self.middle.longitude, position.latitude)
             if (latitude_distance(
-                    position.latitude, self.middle.latitude) > self.height * self.unit / 2
+                    position.latitude, self.middle.latitude) > self.height * self.unit_meters / 2
                     or distance(position, beside) > radius / 2):
                 return -1
         return distance(self.middle, position)
@@ -215,14 +216,14 @@ cdef class GeoSearch:
         cdef int64_t index, size = 0
         cdef Position position
         cdef list positions = []
-        for index in range(self.size):
+        for index in range(self.result_count):
             position = position_of(self.found[index].score)
             positions.append((position.longitude, position.latitude))
         for index, is_inside in enumerate(self.polygon.edges.enclosed(positions)):
             if is_inside:
                 self.found[size] = self.found[index]
                 size += 1
-        self.size = size
+        self.result_count = size
         return 0
 
     cdef inline Slice member(self, int64_t index) noexcept:
@@ -231,8 +232,8 @@ cdef class GeoSearch:
     cdef inline double score(self, int64_t index) noexcept:
         return self.found[index].score
 
-    cdef inline int64_t position_bits(self, int64_t index) noexcept:
+    cdef inline int64_t geohash_as_integer(self, int64_t index) noexcept:
         return <int64_t>self.found[index].score
 
     cdef inline double distance(self, int64_t index) noexcept:
-        return self.found[index].meters / self.unit
+        return self.found[index].meters / self.unit_meters

@@ -18,17 +18,17 @@ from .geohash import (
     decode_position,
     distance_meters,
     encode_position,
-    members_around,
     members_in_box,
-    ranges_around,
+    members_in_circle,
     read_position,
+    score_ranges_covering,
 )
 from .zsets import ZSetValue
 
-_DEGREE = math.pi / 180.0
+_RADIANS_PER_DEGREE = math.pi / 180.0
 _HASH_LENGTH = 11
 _HASH_ALPHABET = b"0123456789bcdefghjkmnpqrstuvwxyz"
-_distance_of: Final = itemgetter(4)
+_get_match_distance: Final = itemgetter(4)
 
 #: The shapes of search areas.
 CIRCLE: Final = 1
@@ -67,7 +67,7 @@ def reply_position(call: Call, score: float) -> None:
     """Reply with a longitude and a latitude."""
     call.reply_array(2)
     for degrees in decode_position(score):
-        call.reply_number(degrees)
+        call.reply_double(degrees)
 
 
 def meters_between(score: float, other: float) -> float:
@@ -91,13 +91,15 @@ class Circle:
         radius_meters = self.unit_meters * self.radius
         return radius_meters, radius_meters
 
-    def reach_meters(self) -> float:
+    def max_distance_meters(self) -> float:
         """Return the maximum distance from the center to any point in the area."""
         return self.radius * self.unit_meters
 
-    def inside(self, members: list[bytes], scores: list[float], limit: int) -> list[GeoMatch]:
+    def members_inside(
+        self, members: list[bytes], scores: list[float], limit: int
+    ) -> list[GeoMatch]:
         """Return the members within the area, up to `limit` (0 for no limit)."""
-        return members_around(members, scores, self.center, self.reach_meters(), limit)
+        return members_in_circle(members, scores, self.center, self.max_distance_meters(), limit)
 
 
 @attrs.frozen(slots=True)
@@ -113,12 +115,14 @@ class Rectangle:
         """Return half the width and half the height."""
         return self.unit_meters * (self.width / 2), self.unit_meters * (self.height / 2)
 
-    def reach_meters(self) -> float:
+    def max_distance_meters(self) -> float:
         """Return the distance from the center to the corners."""
         half_width, half_height = self.width / 2, self.height / 2
         return math.sqrt(half_width * half_width + half_height * half_height) * self.unit_meters
 
-    def inside(self, members: list[bytes], scores: list[float], limit: int) -> list[GeoMatch]:
+    def members_inside(
+        self, members: list[bytes], scores: list[float], limit: int
+    ) -> list[GeoMatch]:
         """Return the members within the area, up to `limit` (0 for no limit)."""
         sides_meters = self.width * self.unit_meters, self.height * self.unit_meters
         return members_in_box(members, scores, self.center, sides_meters, limit)
@@ -131,23 +135,30 @@ class Polygon:
         # As in Valkey, the center is the mean of the vertices in 3D space.
         x = y = z = 0.0
         for longitude, latitude in vertices:
-            across, up = longitude * _DEGREE, latitude * _DEGREE
+            across, up = longitude * _RADIANS_PER_DEGREE, latitude * _RADIANS_PER_DEGREE
             x += math.cos(up) * math.cos(across)
             y += math.cos(up) * math.sin(across)
             z += math.sin(up)
-        self.center = math.atan2(y, x) / _DEGREE, math.atan2(z, math.hypot(x, y)) / _DEGREE
-        self._reach = max(distance_meters(*self.center, *vertex) for vertex in vertices)
+        self.center = (
+            math.atan2(y, x) / _RADIANS_PER_DEGREE,
+            math.atan2(z, math.hypot(x, y)) / _RADIANS_PER_DEGREE,
+        )
+        self._max_distance_meters = max(
+            distance_meters(*self.center, *vertex) for vertex in vertices
+        )
         self.edges = PolygonEdges(vertices)
 
     def half_sides_meters(self) -> tuple[float, float]:
         """Return half the width and half the height of a box that encloses the area."""
-        return self._reach, self._reach
+        return self._max_distance_meters, self._max_distance_meters
 
-    def reach_meters(self) -> float:
+    def max_distance_meters(self) -> float:
         """Return the distance from the center to the farthest vertex."""
-        return self._reach
+        return self._max_distance_meters
 
-    def inside(self, members: list[bytes], scores: list[float], limit: int) -> list[GeoMatch]:
+    def members_inside(
+        self, members: list[bytes], scores: list[float], limit: int
+    ) -> list[GeoMatch]:
         """Return the members within the area, up to `limit` (0 for no limit)."""
         found: list[GeoMatch] = []
         # Use larger batches for polygons with many edges, to amortize the cost of visiting each
@@ -155,9 +166,9 @@ class Polygon:
         size = max(POSITIONS_PER_BAND, self.edges.count)
         for start in range(0, len(members), size):
             part = slice(start, start + size)
-            some = members_around(members[part], scores[part], self.center, math.inf)
+            some = members_in_circle(members[part], scores[part], self.center, math.inf)
             positions = [(longitude, latitude) for _, _, longitude, latitude, _ in some]
-            found += compress(some, self.edges.enclosed(positions))
+            found += compress(some, self.edges.inside_flags(positions))
             if limit and len(found) >= limit:
                 return found[:limit]
         return found
@@ -171,25 +182,25 @@ class GeoSearch:
 
     def __init__(self) -> None:
         #: How the center was specified, or 0 if it hasn't been yet.
-        self.origin = 0
+        self.center_kind = 0
         #: The shape of the area, or 0 if not set yet. For a circle, `width` is the radius.
         self.shape = 0
         self.width = self.height = 0.0
         #: The length of the unit, in meters.
-        self.unit = 1.0
+        self.unit_meters = 1.0
         #: The maximum number of results (0 for no limit), and whether any matches are acceptable
         #: rather than only the nearest.
         self.limit = 0
         self.is_any = False
         #: The sort order: 1 for nearest first, -1 for farthest first, 0 for unsorted.
-        self.direction = 0
+        self.sort_direction = 0
         #: The fields to include in the reply, and whether to store distances instead of positions.
         self.shows_distance = self.shows_hash = self.shows_position = False
         self.stores_distance = False
         self._center = (0.0, 0.0)
-        self._corners: list[tuple[float, float]] = []
+        self._polygon_vertices: list[tuple[float, float]] = []
         self._polygon: Polygon | None = None
-        self._found: list[GeoMatch] = []
+        self._matches: list[GeoMatch] = []
 
     def set_center(self, longitude: Slice, latitude: Slice) -> None:
         """Set the center from the coordinates in a request."""
@@ -201,22 +212,22 @@ class GeoSearch:
 
     def begin_polygon(self) -> None:
         """Start a new polygon, discarding any previous vertices."""
-        self._corners = []
+        self._polygon_vertices = []
 
     def add_vertex(self, longitude: Slice, latitude: Slice) -> None:
         """Add a vertex to the polygon."""
-        self._corners.append(read_position(longitude, latitude))
+        self._polygon_vertices.append(read_position(longitude, latitude))
 
     def end_polygon(self) -> None:
         """Finish the polygon and make it the search area."""
-        self.shape, self._polygon = POLYGON, Polygon(self._corners)
+        self.shape, self._polygon = POLYGON, Polygon(self._polygon_vertices)
 
     def _area(self) -> "Circle | Rectangle | Polygon":
         if self._polygon is not None:
             return self._polygon
         if self.shape == BOX:
-            return Rectangle(self._center, self.width, self.height, self.unit)
-        return Circle(self._center, self.width, self.unit)
+            return Rectangle(self._center, self.width, self.height, self.unit_meters)
+        return Circle(self._center, self.width, self.unit_meters)
 
     def run(self, zset: ZSetValue) -> None:
         """Run the search on a sorted set."""
@@ -225,37 +236,37 @@ class GeoSearch:
         area = self._area()
         pairs = [
             pair
-            for min_score, max_score in ranges_around(
-                area.center, area.half_sides_meters(), area.reach_meters()
+            for min_score, max_score in score_ranges_covering(
+                area.center, area.half_sides_meters(), area.max_distance_meters()
             )
             for pair in zset.pairs(
                 zset.rank_of_score(min_score, False), zset.rank_of_score(max_score, False)
             )
         ]
         members, scores = [member for member, _ in pairs], [score for _, score in pairs]
-        found = area.inside(members, scores, self.limit if self.is_any else 0)
-        if self.direction or (self.limit and not self.is_any):
+        found = area.members_inside(members, scores, self.limit if self.is_any else 0)
+        if self.sort_direction or (self.limit and not self.is_any):
             # A limit without a sort order implies the nearest members.
-            found.sort(key=_distance_of, reverse=self.direction < 0)
-        self._found = found[: self.limit] if self.limit else found
+            found.sort(key=_get_match_distance, reverse=self.sort_direction < 0)
+        self._matches = found[: self.limit] if self.limit else found
 
     @property
-    def size(self) -> int:
+    def result_count(self) -> int:
         """The number of members found."""
-        return len(self._found)
+        return len(self._matches)
 
     def member(self, index: int) -> Slice:
         """Return the name of a result."""
-        return self._found[index][0]
+        return self._matches[index][0]
 
     def score(self, index: int) -> float:
         """Return the score of a result, which encodes its position."""
-        return self._found[index][1]
+        return self._matches[index][1]
 
-    def position_bits(self, index: int) -> int:
+    def geohash_as_integer(self, index: int) -> int:
         """Return the score of a result as an integer."""
         return int(self.score(index))
 
     def distance(self, index: int) -> float:
         """Return the distance of a result from the center, in the requested unit."""
-        return self._found[index][4] / self.unit
+        return self._matches[index][4] / self.unit_meters

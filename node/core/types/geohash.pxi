@@ -139,7 +139,7 @@ cdef ScoreRange scores_of(uint64_t bits, int steps) noexcept:
     return found
 
 
-cdef int ranges_around(Position middle, double half_width, double half_height, double reach,
+cdef int score_ranges_covering(Position middle, double half_width, double half_height, double reach,
                        ScoreRange *ranges) noexcept:
     """Store up to nine score ranges in `ranges`, and return their count."""
     cdef double up = half_height / EARTH_RADIUS / DEGREE

@@ -22,11 +22,11 @@ GeoMatch = tuple[bytes, float, float, float, float]
 LONGITUDE_MINIMUM, LONGITUDE_MAXIMUM = -180.0, 180.0
 _EARTH_RADIUS_METERS = 6372797.560856
 _MERCATOR_MAXIMUM = 20037726.37
-_DEGREE = math.pi / 180.0
+_RADIANS_PER_DEGREE = math.pi / 180.0
 _STEPS_MAXIMUM = 26
 _EVEN_BITS = 0x5555555555555555
-_WORD_MASK = 2**64 - 1
-_HALF_MASK = 2**32 - 1
+_UINT64_MASK = 2**64 - 1
+_UINT32_MASK = 2**32 - 1
 
 #: The (longitude, latitude) offsets of the neighboring cells, in Redis' order.
 _NEIGHBOURS: Final = (
@@ -56,7 +56,7 @@ def encode_position(
 
 def decode_position(score: float) -> tuple[float, float]:
     """Return the longitude and latitude that a score encodes. Any number is accepted."""
-    west, east, south, north = _area(_Cell(_to_unsigned(score), _STEPS_MAXIMUM))
+    west, east, south, north = _cell_bounds(_Cell(_to_unsigned(score), _STEPS_MAXIMUM))
     return (
         min(LONGITUDE_MAXIMUM, max(LONGITUDE_MINIMUM, (west + east) / 2)),
         min(LATITUDE_MAXIMUM, max(LATITUDE_MINIMUM, (south + north) / 2)),
@@ -67,10 +67,10 @@ def distance_meters(
     longitude: float, latitude: float, other_longitude: float, other_latitude: float
 ) -> float:
     """Return the great-circle distance between two points, using the haversine formula."""
-    v = math.sin((other_longitude * _DEGREE - longitude * _DEGREE) / 2)
+    v = math.sin((other_longitude * _RADIANS_PER_DEGREE - longitude * _RADIANS_PER_DEGREE) / 2)
     if v == 0.0:
         return _latitude_distance_meters(latitude, other_latitude)
-    radians, other_radians = latitude * _DEGREE, other_latitude * _DEGREE
+    radians, other_radians = latitude * _RADIANS_PER_DEGREE, other_latitude * _RADIANS_PER_DEGREE
     u = math.sin((other_radians - radians) / 2)
     a = u * u + math.cos(radians) * math.cos(other_radians) * v * v
     # For antipodal points, rounding may produce a value above 1, for which asin() is undefined.
@@ -78,7 +78,9 @@ def distance_meters(
 
 
 def _latitude_distance_meters(latitude: float, other_latitude: float) -> float:
-    return _EARTH_RADIUS_METERS * abs(other_latitude * _DEGREE - latitude * _DEGREE)
+    return _EARTH_RADIUS_METERS * abs(
+        other_latitude * _RADIANS_PER_DEGREE - latitude * _RADIANS_PER_DEGREE
+    )
 
 
 def read_position(longitude_text: bytes, latitude_text: bytes) -> tuple[float, float]:
@@ -95,7 +97,7 @@ def read_position(longitude_text: bytes, latitude_text: bytes) -> tuple[float, f
     return longitude, latitude
 
 
-def position_score(longitude: Slice, latitude: Slice) -> float:
+def parse_position_to_score(longitude: Slice, latitude: Slice) -> float:
     """Parse a position from a request and return its score."""
     return float(encode_position(*read_position(longitude, latitude)))
 
@@ -103,7 +105,7 @@ def position_score(longitude: Slice, latitude: Slice) -> float:
 # --- searching -----------------------------------------------------------------------------------
 
 
-def members_around(
+def members_in_circle(
     members: list[bytes],
     scores: list[float],
     center: tuple[float, float],
@@ -146,7 +148,7 @@ def members_in_box(
     return found
 
 
-def ranges_around(
+def score_ranges_covering(
     center: tuple[float, float], half_sides_meters: tuple[float, float], reach_meters: float
 ) -> list[tuple[float, float]]:
     """Return the score ranges [start, stop) of the cells that cover an area.
@@ -156,10 +158,10 @@ def ranges_around(
     west, south, east, north = bounding_box(center, half_sides_meters)
     steps = estimate_steps(reach_meters, center[1])
     cell = _cell_of(center, steps)
-    if steps > 1 and _is_too_fine(cell, west, south, east, north):
+    if steps > 1 and _is_cell_too_small(cell, west, south, east, north):
         steps -= 1
         cell = _cell_of(center, steps)
-    cell_west, cell_east, cell_south, cell_north = _area(cell)
+    cell_west, cell_east, cell_south, cell_north = _cell_bounds(cell)
     prune = steps >= 2
     skipped_x = {-1: prune and cell_west < west, 1: prune and cell_east > east, 0: False}
     skipped_y = {-1: prune and cell_south < south, 1: prune and cell_north > north, 0: False}
@@ -169,7 +171,7 @@ def ranges_around(
     for x, y in _NEIGHBOURS:
         if skipped_x[x] or skipped_y[y]:
             continue
-        neighbour = cell.moved(x, y)
+        neighbour = cell.neighbor(x, y)
         if neighbour != last:
             start, end = _score_range(neighbour)
             if ranges[-1][1] == start:
@@ -186,10 +188,15 @@ def bounding_box(
     """Return the bounding box of an area as (west, south, east, north), in degrees."""
     longitude, latitude = center
     half_width, half_height = half_sides_meters
-    latitude_delta = half_height / _EARTH_RADIUS_METERS / _DEGREE
+    latitude_delta = half_height / _EARTH_RADIUS_METERS / _RADIANS_PER_DEGREE
     # The edge nearer the pole spans more degrees, because a degree of longitude is shorter there.
     edge = latitude + (-latitude_delta if latitude < 0 else latitude_delta)
-    longitude_delta = half_width / _EARTH_RADIUS_METERS / _cosine(edge * _DEGREE) / _DEGREE
+    longitude_delta = (
+        half_width
+        / _EARTH_RADIUS_METERS
+        / _cosine(edge * _RADIANS_PER_DEGREE)
+        / _RADIANS_PER_DEGREE
+    )
     return (
         longitude - longitude_delta,
         latitude - latitude_delta,
@@ -222,11 +229,15 @@ class _Cell:
     bits: int
     steps: int
 
-    def moved(self, x: int, y: int) -> "_Cell":
+    def neighbor(self, x: int, y: int) -> "_Cell":
         """Return the cell `x` steps east and `y` steps north, wrapping around at the edges."""
-        return _Cell(self._moved(x, _EVEN_BITS << 1) | self._moved(y, _EVEN_BITS), self.steps)
+        return _Cell(
+            self._step_coordinate_bits(x, _EVEN_BITS << 1)
+            | self._step_coordinate_bits(y, _EVEN_BITS),
+            self.steps,
+        )
 
-    def _moved(self, by: int, mask: int) -> int:
+    def _step_coordinate_bits(self, by: int, mask: int) -> int:
         if not by:
             # A longitude of exactly 180 overflows into an extra bit. Keep that bit unless the cell
             # moves east or west.
@@ -242,21 +253,21 @@ def _cell_of(center: tuple[float, float], steps: int) -> _Cell:
     return _Cell(_encode(*center, steps, LATITUDE_MINIMUM, LATITUDE_MAXIMUM), steps)
 
 
-def _is_too_fine(cell: _Cell, west: float, south: float, east: float, north: float) -> bool:
+def _is_cell_too_small(cell: _Cell, west: float, south: float, east: float, north: float) -> bool:
     """Return whether the nine cells might not reach the edges of the bounding box."""
     return (
-        _area(cell.moved(0, 1))[3] < north
-        or _area(cell.moved(0, -1))[2] > south
-        or _area(cell.moved(1, 0))[1] < east
-        or _area(cell.moved(-1, 0))[0] > west
+        _cell_bounds(cell.neighbor(0, 1))[3] < north
+        or _cell_bounds(cell.neighbor(0, -1))[2] > south
+        or _cell_bounds(cell.neighbor(1, 0))[1] < east
+        or _cell_bounds(cell.neighbor(-1, 0))[0] > west
     )
 
 
 def _score_range(cell: _Cell) -> tuple[float, float]:
     shift = 2 * (_STEPS_MAXIMUM - cell.steps)
     return (
-        float(cell.bits << shift & _WORD_MASK),
-        float((cell.bits + 1) << shift & _WORD_MASK),
+        float(cell.bits << shift & _UINT64_MASK),
+        float((cell.bits + 1) << shift & _UINT64_MASK),
     )
 
 
@@ -273,7 +284,7 @@ def _encode(longitude: float, latitude: float, steps: int, south: float, north: 
     )
 
 
-def _area(cell: _Cell) -> tuple[float, float, float, float]:
+def _cell_bounds(cell: _Cell) -> tuple[float, float, float, float]:
     """Return the bounds of a cell as (west, east, south, north)."""
     x, y = _deinterleave_bits(cell.bits >> 1), _deinterleave_bits(cell.bits)
     cells = 1 << cell.steps
@@ -282,13 +293,13 @@ def _area(cell: _Cell) -> tuple[float, float, float, float]:
     # Redis adds the 1 in 32-bit arithmetic.
     return (
         LONGITUDE_MINIMUM + x / cells * width,
-        LONGITUDE_MINIMUM + (x + 1 & _HALF_MASK) / cells * width,
+        LONGITUDE_MINIMUM + (x + 1 & _UINT32_MASK) / cells * width,
         LATITUDE_MINIMUM + y / cells * height,
-        LATITUDE_MINIMUM + (y + 1 & _HALF_MASK) / cells * height,
+        LATITUDE_MINIMUM + (y + 1 & _UINT32_MASK) / cells * height,
     )
 
 
-_SPREADS = (
+_INTERLEAVE_SHIFTS_AND_MASKS = (
     (16, 0x0000FFFF0000FFFF),
     (8, 0x00FF00FF00FF00FF),
     (4, 0x0F0F0F0F0F0F0F0F),
@@ -299,7 +310,7 @@ _SPREADS = (
 
 def _interleave_bits(value: int) -> int:
     """Spread the bits of a 32-bit number over the even bits of a 64-bit word."""
-    for shift, mask in _SPREADS:
+    for shift, mask in _INTERLEAVE_SHIFTS_AND_MASKS:
         value = (value | value << shift) & mask
     return value
 
@@ -307,18 +318,20 @@ def _interleave_bits(value: int) -> int:
 def _deinterleave_bits(value: int) -> int:
     """Extract the even bits of a word. This is the inverse of `_interleave_bits`."""
     value &= _EVEN_BITS
-    for (shift, _), (_, mask) in zip(reversed(_SPREADS), _GATHER_MASKS, strict=True):
+    for (shift, _), (_, mask) in zip(
+        reversed(_INTERLEAVE_SHIFTS_AND_MASKS), _DEINTERLEAVE_SHIFTS_AND_MASKS, strict=True
+    ):
         value = (value | value >> shift) & mask
     return value
 
 
-_GATHER_MASKS = (*reversed(_SPREADS[:-1]), (0, _HALF_MASK))
+_DEINTERLEAVE_SHIFTS_AND_MASKS = (*reversed(_INTERLEAVE_SHIFTS_AND_MASKS[:-1]), (0, _UINT32_MASK))
 
 
 def _to_unsigned(value: float) -> int:
     """Convert a double to uint64 as x86-64 does, including the cases undefined in C."""
     if -(2.0**63) <= value < 2.0**64:
-        return int(value) & _WORD_MASK
+        return int(value) & _UINT64_MASK
     return 0 if value > 0 else 1 << 63
 
 

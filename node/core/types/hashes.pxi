@@ -36,11 +36,11 @@ cdef class HashValue(Members):
     # them.
     cdef int64_t hidden_ms
     #: Whether the most recently requested field was missing.
-    cdef readonly bint is_missing
+    cdef readonly bint was_field_missing
     cdef Deadline *deadlines
     cdef uint32_t deadline_count, deadline_capacity
 
-    def __cinit__(self, Limits limits=None):
+    def __cinit__(self, EncodingLimits limits=None):
         self.has_values, self.encoding_id, self.hidden_ms = True, LISTPACK, NO_EXPIRY
         self.limits = DEFAULT_LIMITS if limits is None else limits
 
@@ -77,11 +77,11 @@ cdef class HashValue(Members):
 
     cdef inline bint _find_visible(self, Slice field, Member *member) noexcept:
         """Find a field, treating hidden (expired) fields as missing."""
-        self.is_missing = not self.find(field, member) or (
+        self.was_field_missing = not self.find(field, member) or (
             member.expire_at_ms != NO_EXPIRY and member.expire_at_ms <= self.hidden_ms)
-        return not self.is_missing
+        return not self.was_field_missing
 
-    cdef Slice read(self, Slice field) noexcept:
+    cdef Slice read_field(self, Slice field) noexcept:
         """Return a field's value, which is valid until the next modification.
 
         If the field is missing, set `is_missing` and return an empty string.
@@ -120,7 +120,7 @@ cdef class HashValue(Members):
         self._split_if_full(member.bucket)
         return not member.is_present
 
-    cdef bint drop(self, Slice field) except -1:
+    cdef bint remove_field(self, Slice field) except -1:
         """Remove a field and return whether it existed."""
         cdef Member member
         if not self.find(field, &member):
@@ -298,7 +298,7 @@ cdef class HashValue(Members):
         return self.volatile_count > 0
 
     @classmethod
-    def from_flat_pairs(cls, list texts not None, Limits limits, bint was_packed):
+    def from_flat_pairs(cls, list texts not None, EncodingLimits limits, bint was_packed):
         cdef HashValue value = cls(limits)
         cdef int64_t index, longest = 0
         cdef Slice field, text
@@ -341,7 +341,7 @@ cdef class HashValue(Members):
     def put(self, bytes field not None, bytes value not None):
         return self.set_field(bytes_to_slice(field), bytes_to_slice(value), False)
 
-    def texts(self):
+    def flat_fields_and_values(self):
         cdef Member member
         cdef MemberIterator walk
         cdef list found = []
@@ -351,7 +351,7 @@ cdef class HashValue(Members):
             found.append(copy_to_bytes(&member.value))
         return found
 
-    def take(self, bytes field not None):
+    def pop_field(self, bytes field not None):
         cdef Member member
         if not self.find(bytes_to_slice(field), &member):
             return None
@@ -370,12 +370,12 @@ cdef class HashValue(Members):
         cdef Member member
         return member.expire_at_ms if self.find_next_to_expire(&member) else None
 
-    def expire_at(self, bytes field not None, int64_t at_ms):
+    def expire_field_at(self, bytes field not None, int64_t at_ms):
         cdef Member member
         if self.find(bytes_to_slice(field), &member):
             self._set_field_expiry(&member, at_ms)
 
-    def take_dead(self, int64_t now_ms, int64_t limit=<int64_t>1 << 62):
+    def pop_expired_fields(self, int64_t now_ms, int64_t limit=<int64_t>1 << 62):
         cdef Member member
         cdef list dead = []
         while len(dead) < limit and self.find_next_to_expire(
@@ -397,17 +397,17 @@ COLLECTIONS[HASH >> KIND_SHIFT] = HashValue
 
 cdef HashValue hash_at(Call call, int index):
     """Return the hash at a key without its expired fields, or an empty hash if missing."""
-    cdef HashValue fields = <HashValue>call.open(index, HASH)
+    cdef HashValue fields = <HashValue>call.open_collection(index, HASH)
     cdef Store store = call.store
     cdef OpenKey *opened
     fields.hidden_ms = NO_EXPIRY
     if fields.volatile_count and fields.has_expired_fields(store.clock.now_ms):
-        if store.effects.observed and not call.records_events:
+        if store.effects.has_consumers and not call.records_events:
             raise EXPIRED_KEY_ERROR
         if store.expire_fields(copy_to_bytes(&call.args[index])):
             opened = &call.first if call.first.value == <PyObject *>fields else &call.second
             opened.position = store.find(opened.key.at, opened.key.size)
-            call.is_missing = opened.position.entry == NULL
+            call.is_key_missing = opened.position.entry == NULL
             return <HashValue>call._value_at(opened, HASH)
         if not call.is_write:
             fields.hidden_ms = store.clock.now_ms
@@ -419,7 +419,7 @@ cdef HashValue hash_for_full_read(Call call, int index):
     cdef HashValue fields = hash_at(call, index)
     if fields.hidden_ms != NO_EXPIRY:
         now_ms, fields = fields.hidden_ms, fields.copy()
-        fields.take_dead(now_ms)
+        fields.pop_expired_fields(now_ms)
     return fields
 
 
@@ -440,18 +440,18 @@ cdef int reply_fields(Call call, HashValue fields, bint with_names, bint with_va
     return 0
 
 
-cdef int name_fields(Call call) except -1:
+cdef int record_changed_field_names(Call call) except -1:
     """Report the chosen arguments as the modified fields. Call this after `changed`."""
-    if call.records_events and call.store.effects.wants_fields:
-        call.store.effects.name_fields(
-            [slice_to_bytes(call.remembered(position))
+    if call.records_events and call.store.effects.wants_hash_fields:
+        call.store.effects.attach_hash_fields(
+            [slice_to_bytes(call.remembered_arg(position))
             for position in range(call.remembered_count)])
     return 0
 
 
 cdef int schedule_field_expiry(Call call, int64_t at_ms) except -1:
     """Schedule field expiration at `at_ms` for the hash in argument 1, after setting a TTL."""
-    call.store.note_field_end(copy_to_bytes(&call.args[1]), at_ms)
+    call.store.schedule_field_expiry(copy_to_bytes(&call.args[1]), at_ms)
     return 0
 
 
@@ -462,11 +462,11 @@ cdef char FLOAT_TEXT[SUM_LENGTH_MAX]
 cdef bytes LAST_SUM = b""
 
 
-cdef int check_float(Slice text) except -1:
+cdef int validate_float_increment(Slice text) except -1:
     """Validate the increment of HINCRBYFLOAT."""
     cdef char copied[DECIMAL_LENGTH_MAX]
     if not copy_decimal(&text, copied):
-        pure_hashes.check_float(copy_to_bytes(&text))
+        pure_hashes.validate_float_increment(copy_to_bytes(&text))
     return 0
 
 

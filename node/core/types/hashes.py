@@ -20,7 +20,7 @@ from ...values.scancursor import (
     ScannableCollection,
 )
 from ..call.call import Call, Slice
-from ..state import Limits
+from ..state import EncodingLimits
 from ..store.packed import Packable
 
 #: Sentinels that `HashValue.field_expiry` returns instead of an expiration time.
@@ -28,10 +28,10 @@ NO_FIELD: Final = -2
 NO_TTL: Final = -1
 
 #: In larger hashes, field names tend to be data, which other hashes rarely share.
-_SHARED_NAMES_UP_TO: Final = 64
+_INTERN_NAMES_UP_TO_FIELDS: Final = 64
 
 
-_DEFAULT_LIMITS: Final = Limits()
+_DEFAULT_LIMITS: Final = EncodingLimits()
 _NOT_A_FLOAT: Final = CommandError(b"ERR hash value is not a float")
 _NOT_FINITE: Final = CommandError(b"ERR value is NaN or Infinity")
 
@@ -39,12 +39,12 @@ _NOT_FINITE: Final = CommandError(b"ERR value is NaN or Infinity")
 class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
     """A hash, which maps fields to values and optional expiration times."""
 
-    __slots__ = ("_expiry", "_scan_index", "is_compact", "is_missing", "limits")
+    __slots__ = ("_expiry", "_scan_index", "is_compact", "limits", "was_field_missing")
 
-    def __init__(self, limits: Limits | None = None) -> None:
+    def __init__(self, limits: EncodingLimits | None = None) -> None:
         self.limits = limits or _DEFAULT_LIMITS
         #: Whether the most recently requested field was missing.
-        self.is_missing = False
+        self.was_field_missing = False
         #: Whether the hash has always stayed within the listpack limits.
         self.is_compact = True
         self._expiry: FieldExpiry | None = None
@@ -59,7 +59,7 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
 
     @classmethod
     def from_flat_pairs(
-        cls, texts: list[bytes], limits: Limits, *, was_packed: bool
+        cls, texts: list[bytes], limits: EncodingLimits, *, was_packed: bool
     ) -> "HashValue":
         """Create a hash from the alternating fields and values in a snapshot.
 
@@ -74,11 +74,11 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
         )
         return value
 
-    def names(self) -> list[bytes]:
+    def field_names(self) -> list[bytes]:
         """Return the field names."""
         return list(self)
 
-    def texts(self) -> list[bytes]:
+    def flat_fields_and_values(self) -> list[bytes]:
         """Return a flat list of alternating fields and values."""
         return list(chain.from_iterable(self.items()))
 
@@ -89,13 +89,13 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
         """The number of fields."""
         return len(self)
 
-    def read(self, field: Slice) -> Slice:
+    def read_field(self, field: Slice) -> Slice:
         """Return a field's value, which is valid until the next modification.
 
-        If the field is missing, set `is_missing` and return an empty string.
+        If the field is missing, set `was_field_missing` and return an empty string.
         """
         text = self.get(field)
-        self.is_missing = text is None
+        self.was_field_missing = text is None
         return text or b""
 
     def field_expiry(self, field: Slice) -> int:
@@ -110,7 +110,7 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
         if not keeps_ttl and self._expiry is not None:
             self._remove_expiry(field)
         is_new = field not in self
-        if is_new and len(self) < _SHARED_NAMES_UP_TO:
+        if is_new and len(self) < _INTERN_NAMES_UP_TO_FIELDS:
             field = intern_field_name(field)
         self[field] = text
         if self.is_compact:
@@ -120,19 +120,19 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
                 and (len(field) > longest or len(self) > self.limits.hash_max_listpack_entries)
             )
         if is_new and self._scan_index is not None:
-            self._note_change(field, True)
+            self._update_or_drop_index(field, True)
         return is_new
 
-    def drop(self, field: Slice) -> bool:
+    def remove_field(self, field: Slice) -> bool:
         """Remove a field and return whether it existed."""
-        return self.take(field) is not None
+        return self.pop_field(field) is not None
 
     def set_field_expiry(self, field: Slice, expire_at_ms: int) -> None:
         """Set the expiration time of an existing field, or remove it with NO_TTL."""
         if expire_at_ms == NO_TTL:
             self._remove_expiry(field)
         else:
-            self.expire_at(field, expire_at_ms)
+            self.expire_field_at(field, expire_at_ms)
 
     def is_earliest_expiry(self, expire_at_ms: int) -> bool:
         """Return whether `expire_at_ms` is the earliest expiration time of any field."""
@@ -144,19 +144,19 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
         """Set a field, clear its TTL, and return whether it is new."""
         return self.set_field(field, value, False)
 
-    def take(self, field: bytes) -> bytes | None:
+    def pop_field(self, field: bytes) -> bytes | None:
         """Remove a field and return its value, or None if it didn't exist."""
         value = self.pop(field, None)
         if value is not None:
             if self._expiry is not None:
                 self._remove_expiry(field)
             if self._scan_index is not None:
-                self._note_change(field, False)
+                self._update_or_drop_index(field, False)
             if not len(self) & SHRINK_CHECK_MASK:
                 self._shrink_if_sparse()
         return value
 
-    def _rebuild(self) -> None:
+    def _shrink_table(self) -> None:
         kept = dict(self)
         self.clear()
         self.update(kept)
@@ -181,12 +181,12 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
         """Return the earliest expiration time of any field, or None."""
         return None if self._expiry is None else self._expiry.maybe_next_expiry_ms()
 
-    def expire_at(self, field: bytes, at_ms: int) -> None:
+    def expire_field_at(self, field: bytes, at_ms: int) -> None:
         """Set the expiration time of an existing field."""
         if self._expiry is None:
             self._expiry = FieldExpiry()
             self.limits.has_field_ttls = True
-        self._expiry.expire_at(field, at_ms)
+        self._expiry.set_expire_at(field, at_ms)
 
     def _remove_expiry(self, field: bytes) -> bool:
         expiry = self._expiry
@@ -196,15 +196,15 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
             self._expiry = None
         return True
 
-    def take_dead(self, now_ms: int, limit: int = 1 << 62) -> list[bytes]:
+    def pop_expired_fields(self, now_ms: int, limit: int = 1 << 62) -> list[bytes]:
         """Remove up to `limit` expired fields and return their names."""
         expiry = self._expiry
         if expiry is None:
             return []
-        dead = expiry.take_dead(now_ms, limit)
+        dead = expiry.pop_expired_fields(now_ms, limit)
         for field in dead:
             del self[field]
-            self._note_change(field, False)
+            self._update_or_drop_index(field, False)
         if not expiry.expire_at_ms_by_field:
             self._expiry = None
         self._shrink_if_sparse()
@@ -216,7 +216,7 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
         return dict(self) if self.is_compact and self._expiry is None else None
 
     @classmethod
-    def from_builtins(cls, contents: dict[bytes, bytes], limits: Limits | None) -> Self:
+    def from_builtins(cls, contents: dict[bytes, bytes], limits: EncodingLimits | None) -> Self:
         value = cls(limits)
         value.update(contents)
         return value
@@ -237,7 +237,7 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
         if not size:
             return total
         sample_count = min(samples, size) if samples > 0 else size
-        shares_names = size <= _SHARED_NAMES_UP_TO
+        shares_names = size <= _INTERN_NAMES_UP_TO_FIELDS
         seen = 0
         for field, value in islice(self.items(), sample_count):
             seen += bytes_object_size(len(value)) + (
@@ -262,10 +262,10 @@ def hash_at(call: Call, index: int) -> HashValue:
         has_expired_fields = type(value) is HashValue and value.has_expired_fields(call.now_ms)
         if has_expired_fields and not store.expire_fields(key) and not call._is_write:
             # Only the primary may delete expired fields, so remove them from a copy.
-            value = call.open(index, HashValue, "h").copy()
-            value.take_dead(call.now_ms)
+            value = call.open_collection(index, HashValue, "h").copy()
+            value.pop_expired_fields(call.now_ms)
             return value
-    return call.open(index, HashValue, "h")
+    return call.open_collection(index, HashValue, "h")
 
 
 #: The variant for commands that read all fields. It only differs in the compiled core.
@@ -282,18 +282,18 @@ def reply_fields(call: Call, fields: HashValue, with_names: bool, with_values: b
     call.reply_bulks(fields if with_names else fields.values())
 
 
-def name_fields(call: Call) -> None:
+def record_changed_field_names(call: Call) -> None:
     """Report the chosen arguments as the modified fields. Call this after `changed`."""
-    if call._store.effects.wants_fields:
-        call._store.effects.name_fields(call._remembered)
+    if call._store.effects.wants_hash_fields:
+        call._store.effects.attach_hash_fields(call._remembered_args)
 
 
 def schedule_field_expiry(call: Call, at_ms: int) -> None:
     """Schedule field expiration at `at_ms` for the hash in argument 1, after setting a TTL."""
-    call._store.note_field_end(call.arg(1), at_ms)
+    call._store.schedule_field_expiry(call.arg(1), at_ms)
 
 
-def check_float(text: Slice) -> None:
+def validate_float_increment(text: Slice) -> None:
     """Validate the increment of HINCRBYFLOAT."""
     number = parse_long_double(text)
     if number is None:

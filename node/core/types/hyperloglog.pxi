@@ -161,12 +161,12 @@ cdef int64_t add_elements(Call call, Slice text) except -2:
 
     A dense value is modified in place. A sparse value is copied first, as it may be corrupt.
     """
-    cdef bint is_copy = call.is_missing or text.at[4], is_open = is_copy
+    cdef bint is_copy = call.is_key_missing or text.at[4], is_open = is_copy
     cdef Buffer *copy = &call.text
-    cdef int64_t changes = call.is_missing, limit = call.store.limits.hll_sparse_max_bytes
+    cdef int64_t changes = call.is_key_missing, limit = call.store.limits.hll_sparse_max_bytes
     cdef uint64_t hashed
     cdef int arg_index, index, new_value, outcome
-    if call.is_missing:
+    if call.is_key_missing:
         text = Slice(b"HYLL\1\0\0\0\0\0\0\0\0\0\0\0\x7f\xff", HYLL_HEADER + 2)
     if is_copy:
         copy.size = 0
@@ -185,12 +185,12 @@ cdef int64_t add_elements(Call call, Slice text) except -2:
             text.at = copy.at
         if not text.at[4] and dense_register(<const unsigned char *>text.at, index) < new_value:
             if not is_open:
-                text, is_open = call.edit(1, text, text.size), True
+                text, is_open = call.editable_string(1, text, text.size), True
             set_dense_register(<unsigned char *>text.at, index, new_value)
             changes += 1
     if changes:
         (<char *>text.at)[15] |= <char>128  # Mark the cached estimate as stale.
         if is_copy:
             call._swap_string(Slice(copy.at, copy.size), 0, copy.size)
-        call.edited(1, b"pfadd", changes)
+        call.record_string_edit(1, b"pfadd", changes)
     return changes

@@ -14,12 +14,15 @@ def add_elements(call: Call, text: Slice) -> int:
 
     Return the number of changes. If the value is corrupt, leave it unchanged and return -1.
     """
-    old, limit = None if call.is_missing else bytes(text), call._store.limits.hll_sparse_max_bytes
+    old, limit = (
+        None if call.is_key_missing else bytes(text),
+        call._store.limits.hll_sparse_max_bytes,
+    )
     try:
         new, changes = hyperloglog_format.add_elements(old, call.args[2:], limit) or (b"", 0)
     except hyperloglog_format.CorruptedHyperLogLogError:
         return -1
     if changes:
         call._store.put(call.arg(1), new)
-        call.edited(1, b"pfadd", changes)
+        call.record_string_edit(1, b"pfadd", changes)
     return changes

@@ -28,7 +28,7 @@ from collections.abc import Iterable, Sequence
 
 import attrs
 
-from .. import count_registers, merge_registers
+from .. import merge_registers, register_histogram
 
 REGISTER_COUNT = 16384
 HEADER_SIZE = 16
@@ -37,28 +37,31 @@ DENSE_SIZE = HEADER_SIZE + REGISTER_COUNT * 6 // 8
 _DENSE = 0
 _SPARSE = 1
 _ENCODING_OFFSET = 4
-_CACHE = slice(8, 16)
-_STALE_OFFSET = 15
-_STALE_BIT = 0x80
+_CACHED_CARDINALITY_SLICE = slice(8, 16)
+_CACHE_STALE_BYTE_OFFSET = 15
+_CACHE_STALE_BIT = 0x80
 _HASH_SEED = 0xADC83B19
-_HASH_FACTOR = 0xC6A4A7935BD1E995
-_WORD_MASK = 2**64 - 1
+_MURMUR_MULTIPLIER = 0xC6A4A7935BD1E995
+_UINT64_MASK = 2**64 - 1
 _INDEX_BITS = 14
 _HASH_BITS = 64 - _INDEX_BITS
 _ALPHA = 0.721347520444481703680  # 0.5 / ln(2)
 
-_LONGEST_SHORT_ZERO = 64
+_ZERO_OPCODE_RUN_MAX = 64
 _LARGEST_SPARSE_VALUE = 32
 _LONGEST_VALUE_RUN = 4
-_JOIN_STEPS = 5
+_RUN_MERGE_STEPS_MAX = 5
 
-_EMPTY = b"HYLL\x01" + bytes(11) + b"\x7f\xff"
+_EMPTY_HYPERLOGLOG = b"HYLL\x01" + bytes(11) + b"\x7f\xff"
 
 # Matches a sequence of one-byte runs, or a single two-byte run of zeros.
-_RUNS = re.compile(rb"[\x00-\x3f\x80-\xff]+|[\x40-\x7f].", re.DOTALL)
-_SPANS = bytes((byte & 3) + 1 if byte & 0x80 else (byte & 0x3F) + 1 for byte in range(256))
-_EXPANSIONS = tuple(
-    bytes([((byte >> 2) & 0x1F) + 1 if byte & 0x80 else 0]) * _SPANS[byte] for byte in range(256)
+_SPARSE_OPCODES_PATTERN = re.compile(rb"[\x00-\x3f\x80-\xff]+|[\x40-\x7f].", re.DOTALL)
+_RUN_LENGTH_BY_OPCODE = bytes(
+    (byte & 3) + 1 if byte & 0x80 else (byte & 0x3F) + 1 for byte in range(256)
+)
+_REGISTERS_BY_OPCODE = tuple(
+    bytes([((byte >> 2) & 0x1F) + 1 if byte & 0x80 else 0]) * _RUN_LENGTH_BY_OPCODE[byte]
+    for byte in range(256)
 )
 
 
@@ -76,7 +79,7 @@ def has_valid_header(value: bytes) -> bool:
     return is_dense or (value.startswith(b"HYLL\1") and len(value) >= HEADER_SIZE)
 
 
-def check_untrusted(value: bytes) -> None:
+def require_valid_header(value: bytes) -> None:
     if not has_valid_header(value):
         raise NotHyperLogLogError
 
@@ -93,9 +96,9 @@ def add_elements(
 
     Creating the value counts as a change.
     """
-    old = _EMPTY if value is None else value
-    check_untrusted(old)
-    editor = _Editor(bytearray(old), sparse_max_bytes)
+    old = _EMPTY_HYPERLOGLOG if value is None else value
+    require_valid_header(old)
+    editor = _RegisterEditor(bytearray(old), sparse_max_bytes)
     change_count = int(value is None)
     for element in elements:
         index, count = hash_element(element)
@@ -109,12 +112,14 @@ def count(value: bytes) -> tuple[int, bytes | None]:
 
     Return the estimate and the value with a refreshed cache, or None if the cache was current.
     """
-    check_untrusted(value)
-    if not value[_STALE_OFFSET] & _STALE_BIT:
-        return int.from_bytes(value[_CACHE], "little"), None
+    require_valid_header(value)
+    if not value[_CACHE_STALE_BYTE_OFFSET] & _CACHE_STALE_BIT:
+        return int.from_bytes(value[_CACHED_CARDINALITY_SLICE], "little"), None
     estimate = estimate_cardinality(_merged_registers([value]))
-    cached = (estimate & _WORD_MASK).to_bytes(8, "little")
-    return estimate, value[: _CACHE.start] + cached + value[_CACHE.stop :]
+    cached = (estimate & _UINT64_MASK).to_bytes(8, "little")
+    return estimate, value[: _CACHED_CARDINALITY_SLICE.start] + cached + value[
+        _CACHED_CARDINALITY_SLICE.stop :
+    ]
 
 
 def count_union(values: Iterable[bytes]) -> int:
@@ -126,7 +131,9 @@ def merge(destination: bytes | None, sources: Sequence[bytes], sparse_max_bytes:
     """Implement PFMERGE. Return the union of the sources and the destination."""
     values = list(sources) if destination is None else [destination, *sources]
     registers = _merged_registers(values)
-    editor = _Editor(bytearray(_EMPTY if destination is None else destination), sparse_max_bytes)
+    editor = _RegisterEditor(
+        bytearray(_EMPTY_HYPERLOGLOG if destination is None else destination), sparse_max_bytes
+    )
     if not all(map(_is_sparse, values)):
         return _with_dense_registers(bytes(editor.value), registers, is_stale=True)
     for match in re.finditer(rb"[^\x00]", registers):
@@ -136,7 +143,7 @@ def merge(destination: bytes | None, sources: Sequence[bytes], sparse_max_bytes:
 
 def to_dense(value: bytes) -> bytes | None:
     """Implement PFDEBUG TODENSE. Return the dense value, or None if it is already dense."""
-    check_untrusted(value)
+    require_valid_header(value)
     if not _is_sparse(value):
         return None
     return _with_dense_registers(value, _read_registers(value), is_stale=False)
@@ -152,20 +159,22 @@ def read_registers(value: bytes) -> bytes:
 
 def describe_runs(value: bytes) -> bytes | None:
     """Implement PFDEBUG DECODE. Describe the runs of a sparse value, or return None if dense."""
-    check_untrusted(value)
+    require_valid_header(value)
     if not _is_sparse(value):
         return None
     descriptions: list[bytes] = []
-    for match in _RUNS.finditer(value, HEADER_SIZE):
+    for match in _SPARSE_OPCODES_PATTERN.finditer(value, HEADER_SIZE):
         runs = match[0]
-        if _is_long_zero(runs[0]):
-            descriptions.append(b"Z:%d" % _long_zero_span(runs, 0))
+        if _is_xzero_opcode(runs[0]):
+            descriptions.append(b"Z:%d" % _xzero_run_length(runs, 0))
             continue
         for run in runs:
             if run & 0x80:
-                descriptions.append(b"v:%d,%d" % (_run_value(run), _SPANS[run]))
+                descriptions.append(
+                    b"v:%d,%d" % (_decode_run_value(run), _RUN_LENGTH_BY_OPCODE[run])
+                )
             else:
-                descriptions.append(b"z:%d" % _SPANS[run])
+                descriptions.append(b"z:%d" % _RUN_LENGTH_BY_OPCODE[run])
     return b" ".join(descriptions)
 
 
@@ -174,8 +183,8 @@ def self_test() -> bytes | None:
 
     Return Redis' error message on failure, otherwise None.
     """
-    dense = _Editor(bytearray(to_dense(_EMPTY) or b""), 0)
-    sparse = _Editor(bytearray(_EMPTY), DENSE_SIZE)
+    dense = _RegisterEditor(bytearray(to_dense(_EMPTY_HYPERLOGLOG) or b""), 0)
+    sparse = _RegisterEditor(bytearray(_EMPTY_HYPERLOGLOG), DENSE_SIZE)
     for number in range(1, 10_001):
         index, length = hash_element(number.to_bytes(8, "little"))
         dense.raise_register(index, length)
@@ -201,23 +210,23 @@ def hash_element(element: bytes) -> tuple[int, int]:
 def murmur_hash(data: bytes, seed: int = _HASH_SEED) -> int:
     """Return the 64-bit MurmurHash2 of `data`, read as little-endian."""
     size = len(data)
-    hashed = seed ^ (size * _HASH_FACTOR & _WORD_MASK)
+    hashed = seed ^ (size * _MURMUR_MULTIPLIER & _UINT64_MASK)
     whole = size & ~7
     for start in range(0, whole, 8):
-        bits = int.from_bytes(data[start : start + 8], "little") * _HASH_FACTOR & _WORD_MASK
-        bits = (bits ^ bits >> 47) * _HASH_FACTOR & _WORD_MASK
-        hashed = (hashed ^ bits) * _HASH_FACTOR & _WORD_MASK
+        bits = int.from_bytes(data[start : start + 8], "little") * _MURMUR_MULTIPLIER & _UINT64_MASK
+        bits = (bits ^ bits >> 47) * _MURMUR_MULTIPLIER & _UINT64_MASK
+        hashed = (hashed ^ bits) * _MURMUR_MULTIPLIER & _UINT64_MASK
     if size != whole:
         tail = int.from_bytes(data[whole:], "little")
-        hashed = (hashed ^ tail) * _HASH_FACTOR & _WORD_MASK
-    hashed = (hashed ^ hashed >> 47) * _HASH_FACTOR & _WORD_MASK
+        hashed = (hashed ^ tail) * _MURMUR_MULTIPLIER & _UINT64_MASK
+    hashed = (hashed ^ hashed >> 47) * _MURMUR_MULTIPLIER & _UINT64_MASK
     return hashed ^ hashed >> 47
 
 
 def estimate_cardinality(registers: bytes) -> int:
     """Return Ertl's improved estimate (arXiv:1702.01284), in Redis' order of operations."""
     size = float(REGISTER_COUNT)
-    counts = count_registers(registers)
+    counts = register_histogram(registers)
     total = size * _tau((size - counts[_HASH_BITS + 1]) / size)
     for value in range(_HASH_BITS, 0, -1):
         total = (total + counts[value]) * 0.5
@@ -257,18 +266,18 @@ def _sigma(x: float) -> float:
 
 
 @attrs.define
-class _Editor:
+class _RegisterEditor:
     """Modifies the registers of a value in either encoding."""
 
     value: bytearray
     sparse_max_bytes: int
     # The offset and first register of the run where the next search starts. This speeds up merges,
     # which visit the registers in ascending order.
-    resume_position: int = HEADER_SIZE
-    resume_register: int = 0
+    search_start_offset: int = HEADER_SIZE
+    search_start_register: int = 0
 
     def finish(self) -> bytes:
-        self.value[_STALE_OFFSET] |= _STALE_BIT
+        self.value[_CACHE_STALE_BYTE_OFFSET] |= _CACHE_STALE_BIT
         return bytes(self.value)
 
     def raise_register(self, index: int, count: int) -> bool:
@@ -279,55 +288,63 @@ class _Editor:
 
     def _raise_sparse_register(self, index: int, count: int) -> bool:
         if count > _LARGEST_SPARSE_VALUE:
-            return self._promote(index, count)
+            return self._convert_to_dense_and_set(index, count)
         value = self.value
-        position, first, previous = self._locate(index)
+        position, first, previous = self._find_run_of_register(index)
         run = value[position]
         if run & 0x80:
-            if _run_value(run) >= count:
+            if _decode_run_value(run) >= count:
                 return False
-            span = _SPANS[run]
-            sequence = _split_value_run(_run_value(run), index - first, count, span)
+            span = _RUN_LENGTH_BY_OPCODE[run]
+            sequence = _split_value_run(_decode_run_value(run), index - first, count, span)
         else:
-            span = _long_zero_span(value, position) if _is_long_zero(run) else _SPANS[run]
+            span = (
+                _xzero_run_length(value, position)
+                if _is_xzero_opcode(run)
+                else _RUN_LENGTH_BY_OPCODE[run]
+            )
             sequence = _split_zero_run(index - first, count, span)
-        old_size = 2 if _is_long_zero(run) else 1
+        old_size = 2 if _is_xzero_opcode(run) else 1
         growth = len(sequence) - old_size
         if growth > 0 and len(value) + growth > self.sparse_max_bytes:
-            return self._promote(index, count)
+            return self._convert_to_dense_and_set(index, count)
         value[position : position + old_size] = sequence
         _join_runs(value, previous)
         return True
 
-    def _promote(self, index: int, count: int) -> bool:
+    def _convert_to_dense_and_set(self, index: int, count: int) -> bool:
         self.value = bytearray(to_dense(bytes(self.value)) or b"")
         return _raise_dense_register(self.value, index, count)
 
-    def _locate(self, index: int) -> tuple[int, int, int]:
+    def _find_run_of_register(self, index: int) -> tuple[int, int, int]:
         """Find a register's run. Return its offset, first register and the previous
         run's offset.
         """
         value = self.value
-        position, first = self.resume_position, self.resume_register
+        position, first = self.search_start_offset, self.search_start_register
         if position > HEADER_SIZE:
             run = value[position]
-            span = _long_zero_span(value, position) if _is_long_zero(run) else _SPANS[run]
+            span = (
+                _xzero_run_length(value, position)
+                if _is_xzero_opcode(run)
+                else _RUN_LENGTH_BY_OPCODE[run]
+            )
             if index < first + span:
                 # The previous run is unknown, so search from the start.
                 position, first = HEADER_SIZE, 0
         previous, previous_first = position, first
-        for match in _RUNS.finditer(value, position):
+        for match in _SPARSE_OPCODES_PATTERN.finditer(value, position):
             runs, position = match[0], match.start()
-            if _is_long_zero(runs[0]):
-                span = _long_zero_span(runs, 0)
+            if _is_xzero_opcode(runs[0]):
+                span = _xzero_run_length(runs, 0)
                 if index < first + span:
                     break
                 previous, previous_first = position, first
             else:
-                spans = runs.translate(_SPANS)
+                spans = runs.translate(_RUN_LENGTH_BY_OPCODE)
                 span = sum(spans)
                 if index < first + span:
-                    offset, skipped = _find_in_spans(spans, index - first)
+                    offset, skipped = _find_run_by_register_offset(spans, index - first)
                     if offset:
                         previous = position + offset - 1
                         previous_first = first + skipped - spans[offset - 1]
@@ -338,11 +355,11 @@ class _Editor:
             first += span
         else:
             raise CorruptedHyperLogLogError
-        self.resume_position, self.resume_register = previous, previous_first
+        self.search_start_offset, self.search_start_register = previous, previous_first
         return position, first, previous
 
 
-def _find_in_spans(spans: bytes, distance: int) -> tuple[int, int]:
+def _find_run_by_register_offset(spans: bytes, distance: int) -> tuple[int, int]:
     """Return the index of the span that contains `distance`, and the sum of earlier spans."""
     lo, skipped = 0, 0
     hi = len(spans)
@@ -363,36 +380,40 @@ def _find_in_spans(spans: bytes, distance: int) -> tuple[int, int]:
 def _split_value_run(value: int, before: int, count: int, span: int) -> bytes:
     sequence = bytearray()
     if before:
-        sequence.append(_value_run(value, before))
-    sequence.append(_value_run(count, 1))
+        sequence.append(_encode_value_run(value, before))
+    sequence.append(_encode_value_run(count, 1))
     if after := span - before - 1:
-        sequence.append(_value_run(value, after))
+        sequence.append(_encode_value_run(value, after))
     return bytes(sequence)
 
 
 def _split_zero_run(before: int, count: int, span: int) -> bytes:
     after = span - before - 1
-    return _zero_run(before) + bytes((_value_run(count, 1),)) + _zero_run(after)
+    return (
+        _encode_zero_run(before) + bytes((_encode_value_run(count, 1),)) + _encode_zero_run(after)
+    )
 
 
 def _join_runs(value: bytearray, position: int) -> None:
     """Merge adjacent runs of equal value, using the same number of steps as Redis."""
-    for _ in range(_JOIN_STEPS):
+    for _ in range(_RUN_MERGE_STEPS_MAX):
         if position >= len(value):
             return
         run = value[position]
-        if _is_long_zero(run):
+        if _is_xzero_opcode(run):
             position += 2
             continue
         if run & 0x80 and position + 1 < len(value):
             following = value[position + 1]
-            span = _SPANS[run] + _SPANS[following]
+            span = _RUN_LENGTH_BY_OPCODE[run] + _RUN_LENGTH_BY_OPCODE[following]
             if (
                 following & 0x80
-                and _run_value(run) == _run_value(following)
+                and _decode_run_value(run) == _decode_run_value(following)
                 and span <= _LONGEST_VALUE_RUN
             ):
-                value[position : position + 2] = bytes((_value_run(_run_value(run), span),))
+                value[position : position + 2] = bytes(
+                    (_encode_value_run(_decode_run_value(run), span),)
+                )
                 continue
         position += 1
 
@@ -401,26 +422,26 @@ def _is_sparse(value: bytes) -> bool:
     return value[_ENCODING_OFFSET] == _SPARSE
 
 
-def _is_long_zero(run: int) -> bool:
+def _is_xzero_opcode(run: int) -> bool:
     return run & 0xC0 == 0x40
 
 
-def _long_zero_span(runs: bytes | bytearray, position: int) -> int:
+def _xzero_run_length(runs: bytes | bytearray, position: int) -> int:
     return ((runs[position] & 0x3F) << 8 | runs[position + 1]) + 1
 
 
-def _run_value(run: int) -> int:
+def _decode_run_value(run: int) -> int:
     return (run >> 2 & 0x1F) + 1
 
 
-def _value_run(value: int, span: int) -> int:
+def _encode_value_run(value: int, span: int) -> int:
     return 0x80 | value - 1 << 2 | span - 1
 
 
-def _zero_run(span: int) -> bytes:
+def _encode_zero_run(span: int) -> bytes:
     if span == 0:
         return b""
-    if span <= _LONGEST_SHORT_ZERO:
+    if span <= _ZERO_OPCODE_RUN_MAX:
         return bytes((span - 1,))
     return bytes((0x40 | span - 1 >> 8, span - 1 & 0xFF))
 
@@ -440,17 +461,21 @@ def _raise_dense_register(value: bytearray, index: int, count: int) -> bool:
 
 # Four registers fill three bytes. These translation tables shift every byte of a string in one
 # call.
-_LOW_SIX = bytes(byte & 0x3F for byte in range(256))
-_RIGHT = {shift: bytes(byte >> shift for byte in range(256)) for shift in (2, 4, 6)}
-_LEFT = {shift: bytes(byte << shift & 0xFF for byte in range(256)) for shift in (2, 4, 6)}
+_LOW_SIX_BITS_TABLE = bytes(byte & 0x3F for byte in range(256))
+_SHIFT_RIGHT_TABLES = {shift: bytes(byte >> shift for byte in range(256)) for shift in (2, 4, 6)}
+_SHIFT_LEFT_TABLES = {
+    shift: bytes(byte << shift & 0xFF for byte in range(256)) for shift in (2, 4, 6)
+}
 
 
 def _merged_registers(values: Iterable[bytes]) -> bytes:
     """Return the maximum of each register across all values."""
     registers = bytes(REGISTER_COUNT)
     for value in values:
-        check_untrusted(value)
-        registers = merge_registers(registers, value) or _maximum(registers, _read_registers(value))
+        require_valid_header(value)
+        registers = merge_registers(registers, value) or _registerwise_max(
+            registers, _read_registers(value)
+        )
     return registers
 
 
@@ -461,25 +486,29 @@ def _read_registers(value: bytes) -> bytes:
         value[start::3] for start in range(HEADER_SIZE, HEADER_SIZE + 3)
     )
     registers = bytearray(REGISTER_COUNT)
-    registers[0::4] = low_bytes.translate(_LOW_SIX)
-    registers[1::4] = _bitwise_or(low_bytes.translate(_RIGHT[6]), middle.translate(_LEFT[2]))
-    registers[2::4] = _bitwise_or(middle.translate(_RIGHT[4]), high_bytes.translate(_LEFT[4]))
-    registers[3::4] = high_bytes.translate(_RIGHT[2])
-    return bytes(registers.translate(_LOW_SIX))
+    registers[0::4] = low_bytes.translate(_LOW_SIX_BITS_TABLE)
+    registers[1::4] = _bitwise_or(
+        low_bytes.translate(_SHIFT_RIGHT_TABLES[6]), middle.translate(_SHIFT_LEFT_TABLES[2])
+    )
+    registers[2::4] = _bitwise_or(
+        middle.translate(_SHIFT_RIGHT_TABLES[4]), high_bytes.translate(_SHIFT_LEFT_TABLES[4])
+    )
+    registers[3::4] = high_bytes.translate(_SHIFT_RIGHT_TABLES[2])
+    return bytes(registers.translate(_LOW_SIX_BITS_TABLE))
 
 
 def _read_sparse_registers(value: bytes) -> bytes:
     chunks: list[bytes] = []
     size, position = 0, HEADER_SIZE
-    for match in _RUNS.finditer(value, HEADER_SIZE):
+    for match in _SPARSE_OPCODES_PATTERN.finditer(value, HEADER_SIZE):
         runs, position = match[0], match.end()
-        if _is_long_zero(runs[0]):
-            span = _long_zero_span(runs, 0)
+        if _is_xzero_opcode(runs[0]):
+            span = _xzero_run_length(runs, 0)
             chunks.append(bytes(span))
         else:
-            span = sum(runs.translate(_SPANS))
+            span = sum(runs.translate(_RUN_LENGTH_BY_OPCODE))
             if size + span <= REGISTER_COUNT:
-                chunks.extend(map(_EXPANSIONS.__getitem__, runs))
+                chunks.extend(map(_REGISTERS_BY_OPCODE.__getitem__, runs))
         size += span
         if size > REGISTER_COUNT:
             raise CorruptedHyperLogLogError
@@ -495,10 +524,14 @@ def _with_dense_registers(value: bytes, registers: bytes, is_stale: bool) -> byt
     dense[:HEADER_SIZE] = value[:HEADER_SIZE]
     dense[_ENCODING_OFFSET] = _DENSE
     if is_stale:
-        dense[_STALE_OFFSET] |= _STALE_BIT
-    dense[HEADER_SIZE + 0 :: 3] = _bitwise_or(r0, r1.translate(_LEFT[6]))
-    dense[HEADER_SIZE + 1 :: 3] = _bitwise_or(r1.translate(_RIGHT[2]), r2.translate(_LEFT[4]))
-    dense[HEADER_SIZE + 2 :: 3] = _bitwise_or(r2.translate(_RIGHT[4]), r3.translate(_LEFT[2]))
+        dense[_CACHE_STALE_BYTE_OFFSET] |= _CACHE_STALE_BIT
+    dense[HEADER_SIZE + 0 :: 3] = _bitwise_or(r0, r1.translate(_SHIFT_LEFT_TABLES[6]))
+    dense[HEADER_SIZE + 1 :: 3] = _bitwise_or(
+        r1.translate(_SHIFT_RIGHT_TABLES[2]), r2.translate(_SHIFT_LEFT_TABLES[4])
+    )
+    dense[HEADER_SIZE + 2 :: 3] = _bitwise_or(
+        r2.translate(_SHIFT_RIGHT_TABLES[4]), r3.translate(_SHIFT_LEFT_TABLES[2])
+    )
     return bytes(dense)
 
 
@@ -507,13 +540,13 @@ def _bitwise_or(left: bytes, right: bytes) -> bytes:
     return united.to_bytes(len(left), "little")
 
 
-_HIGH_BITS = int.from_bytes(b"\x80" * REGISTER_COUNT, "little")
+_REGISTER_HIGH_BITS_MASK = int.from_bytes(b"\x80" * REGISTER_COUNT, "little")
 
 
-def _maximum(left: bytes, right: bytes) -> bytes:
+def _registerwise_max(left: bytes, right: bytes) -> bytes:
     """Return the element-wise maximum, computed in bulk using big integer arithmetic."""
     a, b = int.from_bytes(left, "little"), int.from_bytes(right, "little")
     # Registers are below 64, so each byte's high bit survives if and only if a >= b.
-    not_smaller = ((a | _HIGH_BITS) - b) & _HIGH_BITS
+    not_smaller = ((a | _REGISTER_HIGH_BITS_MASK) - b) & _REGISTER_HIGH_BITS_MASK
     mask = not_smaller - (not_smaller >> 7)
     return (b ^ (a ^ b) & mask).to_bytes(REGISTER_COUNT, "little")

@@ -15,15 +15,15 @@ cdef class ListValue(Blocks):
     """A list of strings. Indexes must be within bounds, and ranges are [start, stop)."""
 
     #: Whether the list is, or was, too long for a listpack.
-    cdef readonly bint is_long
+    cdef readonly bint is_quicklist
 
-    def __init__(self, elements=(), Limits limits=None):
-        self.limits = limits or Limits()
+    def __init__(self, elements=(), EncodingLimits limits=None):
+        self.limits = limits or EncodingLimits()
         self.extend(elements)
 
     # --- encodings --------------------------------------------------------------------------------
 
-    cdef bint _exceeds(self, int64_t more_bytes, int64_t more, int divisor) noexcept:
+    cdef bint _exceeds_node_limit(self, int64_t more_bytes, int64_t more, int divisor) noexcept:
         """Return whether the list plus `more` elements exceeds 1/`divisor` of a quicklist node."""
         cdef int64_t limit = self.limits.list_max_listpack_size
         cdef int64_t size = LISTPACK_EXTRA + self.text_bytes + more_bytes
@@ -31,13 +31,13 @@ cdef class ListValue(Blocks):
             return size > (<int64_t>2048 << min(-limit, 5)) // divisor
         return self.size + more > max(limit, 1) // divisor or (divisor == 1 and size > NODE_BYTES)
 
-    cdef int expect(self, int64_t more_bytes, int64_t more) noexcept:
+    cdef int prepare_encoding(self, int64_t more_bytes, int64_t more) noexcept:
         """Update the encoding before adding or replacing elements, based on their raw size.
 
         This mirrors Redis, and is the only place where a listpack becomes a quicklist.
         """
-        if not self.is_long:
-            self.is_long = self._exceeds(more_bytes, more, 1)
+        if not self.is_quicklist:
+            self.is_quicklist = self._exceeds_node_limit(more_bytes, more, 1)
         return 0
 
     cdef int after_removal(self) noexcept:
@@ -45,13 +45,13 @@ cdef class ListValue(Blocks):
 
         Redis also requires the remaining elements to be in a single node, which isn't tracked here.
         """
-        if self.is_long:
-            self.is_long = self._exceeds(0, 0, 2)
+        if self.is_quicklist:
+            self.is_quicklist = self._exceeds_node_limit(0, 0, 2)
         return 0
 
     @property
     def encoding(self):
-        return b"quicklist" if self.is_long or not self.limits.has_listpack_lists else b"listpack"
+        return b"quicklist" if self.is_quicklist or not self.limits.has_listpack_lists else b"listpack"
 
     # --- packing, copying and iteration -----------------------------------------------------------
 
@@ -63,7 +63,7 @@ cdef class ListValue(Blocks):
 
     cdef int clear(self) noexcept:
         self._release()
-        self.is_long = False
+        self.is_quicklist = False
         return 0
 
     cdef int load(self, const char *text, size_t size) except -1:
@@ -81,7 +81,7 @@ cdef class ListValue(Blocks):
     cdef bint pack(self, Buffer *text) except -1:
         cdef uint16_t count = <uint16_t>self.size
         cdef int64_t number
-        if self.is_long or self.text_bytes > PACKED_BYTES:
+        if self.is_quicklist or self.text_bytes > PACKED_BYTES:
             return False
         add(text, <char *>&count, sizeof(count))
         for number in range(self.head, self.tail):
@@ -93,7 +93,7 @@ cdef class ListValue(Blocks):
         cdef ListValue other = ListValue.__new__(ListValue)
         other.limits = self.limits
         other._copy(self)
-        other.is_long = self.is_long
+        other.is_quicklist = self.is_quicklist
         return other
 
     def extend(self, elements):
@@ -103,7 +103,7 @@ cdef class ListValue(Blocks):
         for text in elements:
             element.at, element.size = PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text)
             self._add(encode_list_element(element), False)
-        self.expect(0, 0)
+        self.prepare_encoding(0, 0)
 
     def range(self, int64_t start, int64_t stop):
         """Return the elements in [start, stop)."""
@@ -126,13 +126,14 @@ COLLECTIONS[LIST >> KIND_SHIFT] = ListValue
 
 cdef inline ListValue list_at(Call call, int index):
     """Return the list at a key, or an empty list if the key is missing."""
-    return <ListValue>call.open(index, LIST)
+    return <ListValue>call.open_collection(index, LIST)
 
 
 # --- snapshots ------------------------------------------------------------------------------------
 
 
-def list_nodes(ListValue value not None, int64_t longest, uint32_t start, int64_t max_count):
+def encode_quicklist_nodes(
+        ListValue value not None, int64_t longest, uint32_t start, int64_t max_count):
     """Encode list nodes for a snapshot. See `lists.py`. Positions are block indexes."""
     cdef Buffer node
     cdef Block *block
@@ -177,5 +178,5 @@ def add_listpack(ListValue value not None, bytes data not None):
             return False
         value._add(encode_list_element(text_of(at)), False)
         at += size
-    value.expect(0, 0)
+    value.prepare_encoding(0, 0)
     return has_element_count(data, value.size - before)

@@ -6,7 +6,7 @@ cdef enum:
     # The limit on random picks with repetition, to avoid blocking other clients for too long.
     REPEATED_PICKS_MAX = 1 << 22
 
-cdef Limits DEFAULT_LIMITS = Limits()
+cdef EncodingLimits DEFAULT_LIMITS = EncodingLimits()
 
 
 cdef inline Slice bytes_to_slice(bytes text) noexcept:
@@ -164,9 +164,9 @@ cdef class Members(Buckets):
         return 0
 
     def __iter__(self):
-        return iter(self.names())
+        return iter(self.field_names())
 
-    def names(self):
+    def field_names(self):
         """Return the members of a set, or the field names of a hash."""
         cdef Member member
         cdef MemberIterator walk
@@ -247,7 +247,7 @@ def field_batch(Members value not None, uint32_t start):
 # --- random members -------------------------------------------------------------------------------
 
 
-cdef int reply_random(Call call, Members members) except -1:
+cdef int reply_one_random_member(Call call, Members members) except -1:
     """Reply with a random member, or null if the collection is empty."""
     cdef Member member
     if not members.size:

@@ -8,7 +8,7 @@ from ...values.scancursor import ScannableCollection
 from ..call.call import Call
 
 #: The limit on random picks with repetition, to avoid blocking other clients for too long.
-REPEATED_PICKS_MAX: Final = 1 << 22
+RANDOM_PICKS_WITH_REPEATS_MAX: Final = 1 << 22
 
 
 def encode_members(
@@ -32,7 +32,7 @@ def field_batch(value: Any, start: int) -> tuple[list[tuple[bytes, bytes, int | 
     return [(field, text, value.maybe_expiry_ms(field)) for field, text in value.items()], 0
 
 
-def reply_random(call: Call, members: ScannableCollection) -> None:
+def reply_one_random_member(call: Call, members: ScannableCollection) -> None:
     """Reply with a random member, or null if the collection is empty."""
     if len(members):
         call.reply_bulk(members.random_member(call.client.context.rng))
@@ -42,7 +42,7 @@ def reply_random(call: Call, members: ScannableCollection) -> None:
 
 def reply_random_members(call: Call, members: Any, count: int, with_values: bool) -> None:
     """Reply with distinct random members, or allow repeats if `count` is negative."""
-    if count < -REPEATED_PICKS_MAX and len(members):
+    if count < -RANDOM_PICKS_WITH_REPEATS_MAX and len(members):
         raise OUT_OF_RANGE
     rng = call.client.context.rng
     if not len(members):

@@ -25,7 +25,7 @@ def merge_registers(bytes registers not None, bytes value not None):
     return PyBytes_FromStringAndSize(<char *>united, REGISTERS) if stop == REGISTERS else None
 
 
-def count_registers(bytes registers not None):
+def register_histogram(bytes registers not None):
     cdef const unsigned char *at = <const unsigned char *>PyBytes_AS_STRING(registers)
     cdef int counts[REGISTER_MAX + 1]
     cdef Py_ssize_t index

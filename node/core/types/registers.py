@@ -1,6 +1,6 @@
 """Operations on unpacked HyperLogLog registers (one byte each)."""
 
-_HIGHEST = 63
+_REGISTER_VALUE_MAX = 63
 
 
 def merge_registers(registers: bytes, value: bytes) -> bytes | None:
@@ -8,6 +8,6 @@ def merge_registers(registers: bytes, value: bytes) -> bytes | None:
     return None
 
 
-def count_registers(registers: bytes) -> list[int]:
+def register_histogram(registers: bytes) -> list[int]:
     """Return a histogram of the register values."""
-    return [registers.count(number) for number in range(_HIGHEST + 1)]
+    return [registers.count(number) for number in range(_REGISTER_VALUE_MAX + 1)]

@@ -17,7 +17,7 @@ cdef class SetValue(Members):
     # The size of each integer in bytes: 2, 4 or 8.
     cdef int width
 
-    def __cinit__(self, Limits limits=None):
+    def __cinit__(self, EncodingLimits limits=None):
         self.encoding_id = INTSET
         self.limits = DEFAULT_LIMITS if limits is None else limits
 
@@ -149,7 +149,7 @@ cdef class SetValue(Members):
         self._add(&member, &text, NO_EXPIRY, NULL)
         return self._split_if_full(member.bucket)
 
-    cdef bint holds(self, Slice text) noexcept:
+    cdef bint has_member(self, Slice text) noexcept:
         """Return whether a member exists."""
         cdef Member member
         return self.find(text, &member)
@@ -184,7 +184,7 @@ cdef class SetValue(Members):
         self.size -= 1
         return 0
 
-    cdef bint drop(self, Slice text) except -1:
+    cdef bint remove_member(self, Slice text) except -1:
         """Remove a member and return whether it existed."""
         cdef Member member
         if not self.find(text, &member):
@@ -215,7 +215,7 @@ cdef class SetValue(Members):
     cdef int _adapt_encoding(self, Slice text) except -1:
         """Convert to a less compact encoding if a new member requires it."""
         cdef int64_t number
-        cdef Limits limits = self.limits
+        cdef EncodingLimits limits = self.limits
         if self.encoding_id == INTSET:
             if parse_int(text.at, text.size, &number):
                 if self.size < min(limits.set_max_intset_entries, INTSET_MAX):
@@ -229,9 +229,9 @@ cdef class SetValue(Members):
             return self._convert_encoding(HASHTABLE)
         return 0 if self.encoding_id == LISTPACK else self._convert_encoding(LISTPACK)
 
-    cdef int expect(self, int64_t count, Slice first) except -1:
+    cdef int prepare_encoding(self, int64_t count, Slice first) except -1:
         """Choose the encoding like Redis 7.2, before adding `count` members led by `first`."""
-        cdef Limits limits = self.limits
+        cdef EncodingLimits limits = self.limits
         cdef int64_t number
         if not limits.has_listpack_sets:
             return 0
@@ -249,7 +249,7 @@ cdef class SetValue(Members):
     # --- for Python -------------------------------------------------------------------------------
 
     @classmethod
-    def from_members(cls, members, Limits limits=None, bytes encoding=None):
+    def from_members(cls, members, EncodingLimits limits=None, bytes encoding=None):
         cdef SetValue value = cls(limits)
         cdef Slice text
         cdef Member member
@@ -283,10 +283,10 @@ cdef class SetValue(Members):
         return self.insert(bytes_to_slice(member))
 
     def take(self, bytes member not None):
-        return self.drop(bytes_to_slice(member))
+        return self.remove_member(bytes_to_slice(member))
 
     def members(self):
-        return self.names()
+        return self.field_names()
 
     def copy(self):
         cdef SetValue other = SetValue(self.limits)
@@ -307,7 +307,7 @@ COLLECTIONS[SET >> KIND_SHIFT] = SetValue
 
 cdef SetValue set_at(Call call, int index):
     """Return the set at a key, or an empty set if the key is missing."""
-    return <SetValue>call.open(index, SET)
+    return <SetValue>call.open_collection(index, SET)
 
 
 cdef list sets_at(Call call, int first):
@@ -317,7 +317,7 @@ cdef list sets_at(Call call, int first):
     cdef list sets = []
     for index in range(first, call.count):
         if len(sets) < 2:  # Two keys can be open without allocating objects.
-            sets.append(call.open(index, SET))
+            sets.append(call.open_collection(index, SET))
             continue
         entry = call._find(index, &opened, True, True)
         value = SetValue(call.store.limits) if entry == NULL else call.store.value_object(entry)
@@ -364,10 +364,10 @@ cpdef SetValue intersection(list sets):
     cdef SetValue first = others.pop(0) if others else None
     memset(&walk, 0, sizeof(MemberIterator))
     while smallest.next(&walk, &member):
-        if first is not None and not first.holds(member.text):
+        if first is not None and not first.has_member(member.text):
             continue
         for other in others:
-            if not other.holds(member.text):
+            if not other.has_member(member.text):
                 break
         else:
             result.insert(member.text)
@@ -392,7 +392,7 @@ cpdef SetValue difference(list sets):
     memset(&walk, 0, sizeof(MemberIterator))
     while first.next(&walk, &member):
         for other in sets[1:]:
-            if other.holds(member.text):
+            if other.has_member(member.text):
                 break
         else:
             result.insert(member.text)

@@ -18,14 +18,14 @@ from ...values.scancursor import (
     ScannableCollection,
 )
 from ..call.call import Call, Slice
-from ..state import Limits
+from ..state import EncodingLimits
 from ..store.packed import Packable
 
 INTSET: Final = b"intset"
 LISTPACK: Final = b"listpack"
 HASHTABLE: Final = b"hashtable"
 
-_DEFAULT_LIMITS: Final = Limits()
+_DEFAULT_LIMITS: Final = EncodingLimits()
 #: Redis never uses larger intsets, regardless of `set-max-intset-entries`.
 _LARGEST_INTSET: Final = 1 << 30
 
@@ -35,7 +35,7 @@ class SetValue(set[bytes], ScannableCollection, Packable):
 
     __slots__ = ("_scan_index", "encoding", "limits")
 
-    def __init__(self, limits: Limits | None = None) -> None:
+    def __init__(self, limits: EncodingLimits | None = None) -> None:
         self.limits = limits or _DEFAULT_LIMITS
         #: An empty set can have any encoding. Its first member determines the actual one.
         self.encoding = INTSET
@@ -43,7 +43,10 @@ class SetValue(set[bytes], ScannableCollection, Packable):
 
     @classmethod
     def from_members(
-        cls, members: Iterable[bytes], limits: Limits | None = None, encoding: bytes | None = None
+        cls,
+        members: Iterable[bytes],
+        limits: EncodingLimits | None = None,
+        encoding: bytes | None = None,
     ) -> "SetValue":
         """Create a set. By default, use the encoding that Redis would choose for a result."""
         value = cls(limits)
@@ -70,7 +73,7 @@ class SetValue(set[bytes], ScannableCollection, Packable):
 
     # --- for commands ----------------------------------------------------------------------------
 
-    def expect(self, count: int, first: Slice) -> None:
+    def prepare_encoding(self, count: int, first: Slice) -> None:
         """Choose the encoding like Redis 7.2, before adding `count` members led by `first`."""
         limits = self.limits
         if not limits.has_listpack_sets:
@@ -95,7 +98,7 @@ class SetValue(set[bytes], ScannableCollection, Packable):
             self._adapt_encoding(member)
         self.add(member)
         if self._scan_index is not None:
-            self._note_change(member, True)
+            self._update_or_drop_index(member, True)
         return True
 
     def _adapt_encoding(self, member: bytes) -> None:
@@ -119,30 +122,30 @@ class SetValue(set[bytes], ScannableCollection, Packable):
         else:
             self.encoding = HASHTABLE
 
-    def holds(self, member: Slice) -> bool:
+    def has_member(self, member: Slice) -> bool:
         """Return whether a member exists."""
         return member in self
 
-    def drop(self, member: Slice) -> bool:
+    def remove_member(self, member: Slice) -> bool:
         """Remove a member and return whether it existed."""
         if member not in self:
             return False
         self.remove(member)
         if self._scan_index is not None:
-            self._note_change(member, False)
+            self._update_or_drop_index(member, False)
         if not len(self) & SHRINK_CHECK_MASK:
             self._shrink_if_sparse()
         return True
 
     #: Aliases that match the compiled core's method names.
-    put, take = insert, drop
+    put, take = insert, remove_member
 
-    def _rebuild(self) -> None:
+    def _shrink_table(self) -> None:
         kept = set(self)
         self.clear()
         self.update(kept)
 
-    def texts(self) -> list[bytes]:
+    def unordered_members(self) -> list[bytes]:
         """Return all members in arbitrary order."""
         return list(self)
 
@@ -150,13 +153,13 @@ class SetValue(set[bytes], ScannableCollection, Packable):
         """Return all members. As in Redis, an intset is returned in sorted order."""
         return sorted(self, key=int) if self.encoding == INTSET else list(self)
 
-    in_order = members
+    members_in_reply_order = members
 
     def to_builtins(self) -> list[bytes] | None:
         return [self.encoding, *self] if self.is_compact else None
 
     @classmethod
-    def from_builtins(cls, contents: list[bytes], limits: Limits | None) -> Self:
+    def from_builtins(cls, contents: list[bytes], limits: EncodingLimits | None) -> Self:
         value = cls(limits)
         value.encoding = contents[0]
         set.update(value, contents[1:])
@@ -187,12 +190,12 @@ class SetValue(set[bytes], ScannableCollection, Packable):
 
 def set_at(call: Call, index: int) -> SetValue:
     """Return the set at a key, or an empty set if the key is missing."""
-    return call.open(index, SetValue, "s")
+    return call.open_collection(index, SetValue, "s")
 
 
 def sets_at(call: Call, first: int) -> list[SetValue]:
     """Return the sets for all keys from argument `first` on, for reading only."""
-    return [call.open(index, SetValue, "s") for index in range(first, call.count)]
+    return [call.open_collection(index, SetValue, "s") for index in range(first, call.count)]
 
 
 def reply_all_members(call: Call, members: SetValue) -> None:

@@ -26,7 +26,7 @@ def hash64(bytes data not None, uint64_t seed):
     return murmur_hash(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), seed)
 
 
-def has_bits(bytearray field not None, uint64_t size, uint64_t count, bytes item not None):
+def bloom_contains(bytearray field not None, uint64_t size, uint64_t count, bytes item not None):
     cdef const char *at = PyByteArray_AS_STRING(field)
     cdef const char *text = PyBytes_AS_STRING(item)
     cdef uint64_t position = murmur_hash(text, PyBytes_GET_SIZE(item), 0xC6A4A7935BD1E995u)
@@ -42,7 +42,7 @@ def has_bits(bytearray field not None, uint64_t size, uint64_t count, bytes item
     return True
 
 
-def add_bits(bytearray field not None, uint64_t size, uint64_t count, bytes item not None):
+def bloom_add(bytearray field not None, uint64_t size, uint64_t count, bytes item not None):
     cdef char *at = PyByteArray_AS_STRING(field)
     cdef const char *text = PyBytes_AS_STRING(item)
     cdef uint64_t position = murmur_hash(text, PyBytes_GET_SIZE(item), 0xC6A4A7935BD1E995u)

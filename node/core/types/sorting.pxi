@@ -75,7 +75,7 @@ cdef class SortRows:
         free(self.all)
         free(self.digit_buffer)
 
-    cdef int read(self, int64_t start, int64_t stop) except -1:
+    cdef int load_range(self, int64_t start, int64_t stop) except -1:
         cdef int64_t index
         cdef Member member
         cdef MemberLocation location
@@ -116,7 +116,7 @@ cdef class SortRows:
         self.count += 1
         return 0
 
-    cdef inline Slice text(self, int64_t index) noexcept:
+    cdef inline Slice element_at(self, int64_t index) noexcept:
         return self.all[index].text
 
     cdef inline int set_weight(self, int64_t index, double weight, Slice key) except -1:
@@ -152,7 +152,7 @@ cdef class SortRows:
                 self.all[self.count - 1 - index], self.all[index])
         return 0
 
-    cdef int order(self, bint is_descending) except -1:
+    cdef int sort(self, bint is_descending) except -1:
         cdef int64_t index
         for index in range(self.count):
             self.all[index].position = index
@@ -238,11 +238,11 @@ cdef Slice lookup_by_pattern(Call call, Slice pattern, Slice element) except *:
     cdef Entry *entry
     cdef Member member
     found.at, found.size = b"", 0
-    call.is_missing = False
+    call.is_key_missing = False
     if pattern.size == 1 and pattern.at[0] == c"#":
         return element
     if star == NULL:
-        call.is_missing = True
+        call.is_key_missing = True
         return found
     arrow = star + 1
     while arrow + 2 < end and (arrow[0] != c"-" or arrow[1] != c">"):
@@ -256,15 +256,15 @@ cdef Slice lookup_by_pattern(Call call, Slice pattern, Slice element) except *:
     opened.key.at, opened.key.size = call.text.at, call.text.size
     entry = call._find_key(&opened, True, True)
     if entry != NULL and arrow == NULL:
-        call.is_missing = not call._is_string(entry, &found)
+        call.is_key_missing = not call._is_string(entry, &found)
     elif entry != NULL and kind_of(entry) == HASH:
         pattern.size -= arrow + 2 - pattern.at
         pattern.at = arrow + 2
-        call.is_missing = (
+        call.is_key_missing = (
             not (<HashValue>call._value_at(&opened, HASH)).find(pattern, &member)
             or (member.expire_at_ms != NO_EXPIRY and member.expire_at_ms <= call.now_ms))
-        if not call.is_missing:
+        if not call.is_key_missing:
             found = member.value
     else:
-        call.is_missing = True
+        call.is_key_missing = True
     return found

@@ -15,43 +15,43 @@ class SortRows:
     """The elements of a list, set or sorted set that is being sorted."""
 
     def __init__(self, value: ListValue | SetValue | ZSetValue) -> None:
-        self._value = value
-        #: The total number of elements, and the number loaded by `read`.
+        self._collection = value
+        #: The total number of elements, and the number loaded by `load_range`.
         self.size, self.count = len(value), 0
         self.is_list, self.is_set = isinstance(value, ListValue), isinstance(value, SetValue)
         #: Each element as (weight, sort key, element).
-        self._all: list[tuple[float, Slice, Slice]] = []
+        self._rows: list[tuple[float, Slice, Slice]] = []
 
-    def read(self, start: int, stop: int) -> None:
+    def load_range(self, start: int, stop: int) -> None:
         """Load a range of elements in their stored order. Call this only once."""
-        value = self._value
+        value = self._collection
         if isinstance(value, ListValue):
             elements = value.range(start, stop)
         elif isinstance(value, SetValue):
             elements = value.members()[start:stop]
         else:
             elements = value.members(start, stop)
-        self._all = [(0.0, element, element) for element in elements]
+        self._rows = [(0.0, element, element) for element in elements]
         self.count = len(elements)
 
-    def text(self, index: int) -> Slice:
+    def element_at(self, index: int) -> Slice:
         """Return the element at an index."""
-        return self._all[index][2]
+        return self._rows[index][2]
 
     def set_weight(self, index: int, weight: float, key: Slice) -> None:
         """Set the weight and the string by which an element is sorted, in that order.
 
         By default, an element is sorted by its own value.
         """
-        self._all[index] = (weight, key, self._all[index][2])
+        self._rows[index] = (weight, key, self._rows[index][2])
 
     def reverse(self) -> None:
         """Reverse the order."""
-        self._all.reverse()
+        self._rows.reverse()
 
-    def order(self, is_descending: bool) -> None:
+    def sort(self, is_descending: bool) -> None:
         """Sort the elements. The sort is stable, even in descending order."""
-        self._all.sort(key=lambda row: row[:2], reverse=is_descending)
+        self._rows.sort(key=lambda row: row[:2], reverse=is_descending)
 
 
 def sort_rows_at(call: Call, index: int) -> SortRows:
@@ -94,10 +94,10 @@ def lookup_by_pattern(call: Call, pattern: Slice, element: Slice) -> Slice:
     """Look up the value that a BY or GET pattern refers to for an element.
 
     The first `*` is replaced by the element, and a trailing `->field` selects a hash field. The
-    pattern `#` returns the element itself. If there is no such value, set `call.is_missing` and
+    pattern `#` returns the element itself. If there is no such value, set `call.is_key_missing` and
     return an empty string.
     """
-    call.is_missing = False
+    call.is_key_missing = False
     if pattern == b"#":
         return element
     visible = as_c_string(pattern)
@@ -115,5 +115,5 @@ def lookup_by_pattern(call: Call, pattern: Slice, element: Slice) -> Slice:
             field_expire_at_ms = value.maybe_expiry_ms(field)
             if field_expire_at_ms is None or field_expire_at_ms > call.now_ms:
                 found = value.get(field)
-    call.is_missing = found is None
+    call.is_key_missing = found is None
     return found or b""

@@ -5,7 +5,7 @@ from ..values.producers import producers_of
 
 
 cdef inline StreamValue stream_at(Call call, int index):
-    return <StreamValue>call.open(index, STREAM)
+    return <StreamValue>call.open_collection(index, STREAM)
 
 
 cdef inline StreamId stream_id(int64_t milliseconds, int64_t sequence) noexcept:
@@ -39,19 +39,19 @@ cdef inline StreamId parse_stream_id(Slice text) except? 0:
 
 
 cdef inline StreamId parse_range_start(Slice text) except? 0:
-    return read_id(text, 0, streamids.parse_start)
+    return read_id(text, 0, streamids.parse_range_start)
 
 
 cdef inline StreamId parse_range_end(Slice text) except? 0:
-    return read_id(text, <uint64_t>LARGEST_ID, streamids.parse_end)
+    return read_id(text, <uint64_t>LARGEST_ID, streamids.parse_range_end)
 
 
-cdef inline bint has_open_sequence(Slice text) noexcept:
+cdef inline bint has_auto_sequence(Slice text) noexcept:
     return text.size > 1 and text.at[text.size - 1] == c"*" and text.at[text.size - 2] == c"-"
 
 
 cdef inline StreamId parse_new_entry_id(Slice text) except? 0:
-    return streamids.parse_new_id(copy_to_bytes(&text)) if has_open_sequence(
+    return streamids.parse_xadd_id(copy_to_bytes(&text)) if has_auto_sequence(
         text) else parse_stream_id(text)
 
 
@@ -84,8 +84,8 @@ cdef Consumer new_consumer(Call call, StreamValue stream, ConsumerGroup group, i
     return stream.create_consumer(group, copy_to_bytes(&call.args[index]), call.store.clock.now_ms)
 
 
-cdef object no_group_to_read(Call call, int64_t key, int64_t group):
-    return streamids.no_group_to_read(
+cdef object missing_group_error(Call call, int64_t key, int64_t group):
+    return streamids.xreadgroup_nogroup_error(
         copy_to_bytes(&call.args[key]), copy_to_bytes(&call.args[group]))
 
 
@@ -94,27 +94,27 @@ cdef object no_group_to_read(Call call, int64_t key, int64_t group):
 
 @cython.final
 cdef class StreamOptions:
-    cdef int64_t position, strategy, longest, limit, references, producer
-    cdef int64_t key_count, count, count_left, size_left, group, idle_min_ms
-    cdef StreamId given_id, lowest
-    cdef bint is_approximate, may_create, may_wait, needs_no_ack, has_entries, is_full
+    cdef int64_t id_or_first_key_index, trim_strategy, trim_maxlen, trim_limit, reference_policy, idmp_arg_index
+    cdef int64_t key_count, count, reply_entries_left, size_left, group_arg_index, claim_min_idle_ms
+    cdef StreamId given_id, trim_minid
+    cdef bint is_approximate, may_create_stream, may_block, needs_no_ack, has_read_entries, is_full
 
 
 #: A single instance, reused for every request.
 cdef StreamOptions OPTIONS = StreamOptions()
 
 
-cdef StreamOptions new_options():
+cdef StreamOptions new_stream_options():
     cdef StreamOptions options = OPTIONS
-    options.position = options.strategy = options.longest = 0
-    options.references = options.producer = 0
-    options.key_count = options.count = options.group = 0
-    options.count_left = options.size_left = <int64_t>((<uint64_t>1 << 63) - 1)
-    options.limit = options.idle_min_ms = -1
-    options.given_id = options.lowest = 0
-    options.is_approximate = options.may_wait = options.needs_no_ack = False
-    options.has_entries = options.is_full = False
-    options.may_create = True
+    options.id_or_first_key_index = options.trim_strategy = options.trim_maxlen = 0
+    options.reference_policy = options.idmp_arg_index = 0
+    options.key_count = options.count = options.group_arg_index = 0
+    options.reply_entries_left = options.size_left = <int64_t>((<uint64_t>1 << 63) - 1)
+    options.trim_limit = options.claim_min_idle_ms = -1
+    options.given_id = options.trim_minid = 0
+    options.is_approximate = options.may_block = options.needs_no_ack = False
+    options.has_read_entries = options.is_full = False
+    options.may_create_stream = True
     return options
 
 
@@ -126,11 +126,12 @@ cdef list all_args(Call call):
     return [copy_to_bytes(&call.args[index]) for index in range(call.count)]
 
 
-cdef StreamId known_entry(
+cdef StreamId find_idempotent_duplicate(
         Call call, StreamValue stream, int64_t producer, int64_t first) except? 0:
     if stream.producers is None:
         return 0
-    return stream.producers.known_entry(all_args(call), producer, first, call.store.clock.now_ms)
+    return stream.producers.find_duplicate_entry_id(
+        all_args(call), producer, first, call.store.clock.now_ms)
 
 
 cdef int record_idempotency_id(
@@ -138,7 +139,7 @@ cdef int record_idempotency_id(
 ) except -1:
     cdef bytes name = producers_of(stream).note(all_args(call), producer, first, entry_id)
     cdef Slice text
-    stream.adopt_producers(stream.producers)
+    stream.set_idempotent_producers(stream.producers)
     text.at, text.size = PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name)
     call.propagate_as(b"XIDMPRECORD", 4)
     call.propagate_arg(call.args[1])

@@ -14,15 +14,15 @@ LARGEST_ID: Final = streamids.LARGEST_ID
 stream_id: Final = streamids.stream_id
 #: Parsers for a plain ID, the start and end of a range, and the ID of a new entry.
 parse_stream_id: Final = streamids.parse_id
-parse_range_start: Final = streamids.parse_start
-parse_range_end: Final = streamids.parse_end
-parse_new_entry_id: Final = streamids.parse_new_id
-has_open_sequence: Final = streamids.has_auto_sequence
+parse_range_start: Final = streamids.parse_range_start
+parse_range_end: Final = streamids.parse_range_end
+parse_new_entry_id: Final = streamids.parse_xadd_id
+has_auto_sequence: Final = streamids.has_auto_sequence
 
 
 def stream_at(call: Call, index: int) -> StreamValue:
     """Return the stream at a key, or an empty stream if the key is missing."""
-    return call.open(index, StreamValue, "t")
+    return call.open_collection(index, StreamValue, "t")
 
 
 def reply_id(call: Call, entry_id: StreamId) -> None:
@@ -32,7 +32,8 @@ def reply_id(call: Call, entry_id: StreamId) -> None:
 def reply_entry(call: Call, stream: StreamValue, size: int) -> None:
     """Start an array reply with the ID and field-value pairs of the entry found by `step`."""
     call.reply_raw(
-        b"*%d\r\n%b%b" % (size, bulk(format_stream_id(stream.entry_id)), pack_bulks(stream.fields))
+        b"*%d\r\n%b%b"
+        % (size, bulk(format_stream_id(stream.current_entry_id)), pack_bulks(stream.current_fields))
     )
 
 
@@ -62,9 +63,9 @@ def new_consumer(call: Call, stream: StreamValue, group: ConsumerGroup, index: i
     return consumer
 
 
-def no_group_to_read(call: Call, key: int, group: int) -> Exception:
+def missing_group_error(call: Call, key: int, group: int) -> Exception:
     """Return the error for a missing stream or group."""
-    return streamids.no_group_to_read(call.args[key], call.args[group])
+    return streamids.xreadgroup_nogroup_error(call.args[key], call.args[group])
 
 
 class StreamOptions:
@@ -72,46 +73,48 @@ class StreamOptions:
 
     def __init__(self) -> None:
         #: The index of the argument with the new entry's ID, or of the first key.
-        self.position = 0
+        self.id_or_first_key_index = 0
         self.given_id: StreamId = 0
         #: The trimming strategy (0 for none), the length or ID threshold, and the maximum number of
         #: deletions (-1 if not given).
-        self.strategy = self.longest = 0
-        self.limit = -1
-        self.lowest: StreamId = 0
+        self.trim_strategy = self.trim_maxlen = 0
+        self.trim_limit = -1
+        self.trim_minid: StreamId = 0
         self.is_approximate = False
         #: How to handle references to trimmed entries.
-        self.references = 0
+        self.reference_policy = 0
         #: The index of the IDMP or IDMPAUTO argument.
-        self.producer = 0
-        self.may_create = True
+        self.idmp_arg_index = 0
+        self.may_create_stream = True
         #: The number of keys, and the maximum number of entries per key (0 for no limit).
         self.key_count = self.count = 0
         #: The remaining entry and byte budgets for the reply, and whether any entry was read.
-        self.count_left = self.size_left = (1 << 63) - 1
-        self.has_entries = self.is_full = False
+        self.reply_entries_left = self.size_left = (1 << 63) - 1
+        self.has_read_entries = self.is_full = False
         #: The index of the argument with the group name.
-        self.group = 0
-        self.may_wait = self.needs_no_ack = False
+        self.group_arg_index = 0
+        self.may_block = self.needs_no_ack = False
         #: Also claim entries that have been pending for at least this long. -1 disables claiming.
-        self.idle_min_ms = -1
+        self.claim_min_idle_ms = -1
 
 
-new_options: Final = StreamOptions
+new_stream_options: Final = StreamOptions
 
 
-def known_entry(call: Call, stream: StreamValue, producer: int, first: int) -> StreamId:
+def find_idempotent_duplicate(
+    call: Call, stream: StreamValue, producer: int, first: int
+) -> StreamId:
     """Return the entry that a producer already added with the same idempotency ID, or 0."""
     if stream.producers is None:
         return 0
-    return stream.producers.known_entry(call.args, producer, first, call.now_ms)
+    return stream.producers.find_duplicate_entry_id(call.args, producer, first, call.now_ms)
 
 
 def record_idempotency_id(
     call: Call, stream: StreamValue, producer: int, first: int, entry_id: StreamId
 ) -> None:
     """Record a new entry's idempotency ID, and propagate it to replicas."""
-    name = producers_of(stream).note(call.args, producer, first, entry_id)
+    name = producers_of(stream).record_xadd(call.args, producer, first, entry_id)
     call.propagate_as(b"XIDMPRECORD", 4)
     for arg in (call.args[1], call.args[producer + 1], name):
         call.propagate_arg(arg)

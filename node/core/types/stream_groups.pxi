@@ -14,16 +14,16 @@ cdef class Consumer:
     cdef readonly bytes name
     cdef public int64_t seen_time_ms, active_time_ms
     cdef readonly int64_t pending_count
-    cdef readonly bint is_placeholder
-    cdef BlockArray ids
+    cdef readonly bint is_xnack_placeholder
+    cdef BlockArray pending_entry_ids
 
     def __cinit__(self, bytes name not None, int64_t seen_time_ms, bint is_placeholder=False):
-        self.name, self.seen_time_ms, self.is_placeholder = name, seen_time_ms, is_placeholder
+        self.name, self.seen_time_ms, self.is_xnack_placeholder = name, seen_time_ms, is_placeholder
         self.active_time_ms = -1
 
     def __dealloc__(self):
         cdef int64_t used_bytes = 0
-        clear_row(&self.ids, &used_bytes)
+        clear_row(&self.pending_entry_ids, &used_bytes)
 
 
 @cython.final
@@ -32,12 +32,12 @@ cdef class ConsumerGroup:
     cdef public StreamId last_id
     cdef public int64_t entries_read
     cdef readonly dict consumers
-    cdef readonly Consumer released_owner
+    cdef readonly Consumer xnack_placeholder
     cdef readonly int64_t pending_count
     # The current pending entry, set by `find` and `step`.
-    cdef readonly StreamId pending_id
+    cdef readonly StreamId current_pending_id
     cdef readonly int64_t delivered_at_ms, delivery_count
-    cdef readonly Consumer owner
+    cdef readonly Consumer current_entry_owner
     cdef BlockArray pending
     # The remaining range for `step`.
     cdef StreamId min_id, max_id
@@ -45,28 +45,28 @@ cdef class ConsumerGroup:
     cdef list idle
     # The rank that the next released (XNACK) entry stores instead of a delivery time. See
     # `stream_groups.py`.
-    cdef int64_t next_rank
+    cdef int64_t next_xnack_order
 
     def __cinit__(self, bytes name not None, StreamId last_id, int64_t entries_read):
         self.name, self.last_id, self.entries_read = name, last_id, entries_read
         self.consumers = {}
-        self.released_owner = Consumer(b"XNACK", 0, True)
-        self.next_rank = INT64_MIN
+        self.xnack_placeholder = Consumer(b"XNACK", 0, True)
+        self.next_xnack_order = INT64_MIN
 
     def __dealloc__(self):
         cdef int64_t used_bytes = 0
         clear_row(&self.pending, &used_bytes)
 
-    cpdef bint find(self, StreamId entry_id):
+    cpdef bint select_pending(self, StreamId entry_id):
         """Make the pending entry with this ID current. Return False if there is none."""
         return self.set_current(
             <PendingEntry *>record_of(&self.pending, entry_id, sizeof(PendingEntry)))
 
-    cpdef void seek(self, StreamId min_id, StreamId max_id, Consumer consumer=None):
+    cpdef void seek_pending(self, StreamId min_id, StreamId max_id, Consumer consumer=None):
         """Prepare `step` to iterate over a range of pending entries, optionally of one consumer."""
         self.min_id, self.max_id, self.reader = min_id, max_id, consumer
 
-    cpdef bint step(self):
+    cpdef bint next_pending(self):
         """Advance to the next pending entry. Entries may change between calls."""
         cdef char *record = NULL
         if self.min_id > self.max_id:
@@ -74,21 +74,23 @@ cdef class ConsumerGroup:
         if self.reader is None:
             record = first_record_from(&self.pending, self.min_id, sizeof(PendingEntry))
         else:
-            record = first_record_from(&self.reader.ids, self.min_id, sizeof(StreamId))
+            record = first_record_from(
+                &self.reader.pending_entry_ids, self.min_id, sizeof(StreamId))
         if record == NULL or (<StreamId *>record)[0] > self.max_id:
             return False
-        self.find((<StreamId *>record)[0])
-        if self.pending_id == self.max_id:
+        self.select_pending((<StreamId *>record)[0])
+        if self.current_pending_id == self.max_id:
             self.min_id, self.max_id = 1, 0
         else:
-            self.min_id = self.pending_id + 1
+            self.min_id = self.current_pending_id + 1
         return True
 
     cdef bint set_current(self, PendingEntry *pending) noexcept:
         if pending == NULL:
             return False
-        self.pending_id, self.owner = pending.id, <Consumer>pending.consumer
-        self.delivered_at_ms = 0 if self.owner.is_placeholder else pending.delivered_at_ms
+        self.current_pending_id, self.current_entry_owner = pending.id, <Consumer>pending.consumer
+        self.delivered_at_ms = (
+            0 if self.current_entry_owner.is_xnack_placeholder else pending.delivered_at_ms)
         self.delivery_count = pending.delivery_count
         return True
 
@@ -102,7 +104,7 @@ cdef class ConsumerGroup:
 
     def pending_ids(self, Consumer consumer=None):
         """Return the pending IDs of one consumer, or of the whole group."""
-        cdef BlockArray *row = &self.pending if consumer is None else &consumer.ids
+        cdef BlockArray *row = &self.pending if consumer is None else &consumer.pending_entry_ids
         cdef size_t width = sizeof(PendingEntry) if consumer is None else sizeof(StreamId)
         cdef uint32_t number, index
         cdef list found = []
@@ -111,10 +113,10 @@ cdef class ConsumerGroup:
                 found.append((<StreamId *>(block_at(row, number).at + index * width))[0])
         return found
 
-    def released_ids(self):
+    def xnacked_ids(self):
         """Return the IDs of released (XNACK) entries, in the order they were released."""
         cdef list ranks = []
-        for entry_id in self.pending_ids(self.released_owner):
+        for entry_id in self.pending_ids(self.xnack_placeholder):
             rank = (<PendingEntry *>record_of(
                 &self.pending, entry_id, sizeof(PendingEntry))).delivered_at_ms
             ranks.append((rank, entry_id))
@@ -130,17 +132,17 @@ cdef class ConsumerGroup:
             block = block_at(&self.pending, number)
             for index in range(block.count):
                 pending = <PendingEntry *>block.at + index
-                is_released = pending.consumer == <PyObject *>self.released_owner
+                is_released = pending.consumer == <PyObject *>self.xnack_placeholder
                 if (0 if is_released else pending.delivered_at_ms) <= until_ms:
                     self.idle.append((~pending.delivered_at_ms, LARGEST_ID - pending.id))
         self.idle.sort()
         return 0
 
-    cpdef bint step_idle(self):
+    cpdef bint next_idle(self):
         """Advance to the next entry selected by `seek_idle`."""
         while self.idle:
             _, after = self.idle.pop()
-            if self.find(LARGEST_ID - <StreamId>after):
+            if self.select_pending(LARGEST_ID - <StreamId>after):
                 return True
         return False
 
@@ -153,7 +155,7 @@ cdef int assign_pending_entry(
         &group.pending, entry_id, sizeof(PendingEntry))
     cdef Consumer owner
     if pending == NULL or pending.consumer != <PyObject *>consumer:
-        insert_record(&consumer.ids, entry_id, sizeof(StreamId), &stream.used_bytes)
+        insert_record(&consumer.pending_entry_ids, entry_id, sizeof(StreamId), &stream.used_bytes)
         consumer.pending_count += 1
         if pending == NULL:
             try:
@@ -168,17 +170,17 @@ cdef int assign_pending_entry(
             remove_consumer_entry(stream, owner, entry_id)
             if not owner.pending_count:
                 # The owner may be the temporary consumer of a stream that is being loaded.
-                clear_row(&owner.ids, &stream.used_bytes)
+                clear_row(&owner.pending_entry_ids, &stream.used_bytes)
         pending.consumer = <PyObject *>consumer
-    if consumer.is_placeholder:
-        when_ms = group.next_rank
-        group.next_rank += 1
+    if consumer.is_xnack_placeholder:
+        when_ms = group.next_xnack_order
+        group.next_xnack_order += 1
     pending.delivered_at_ms, pending.delivery_count = when_ms, count
     return 0
 
 
 cdef int remove_consumer_entry(StreamValue stream, Consumer consumer, StreamId entry_id) noexcept:
-    remove_record(&consumer.ids, entry_id, sizeof(StreamId), &stream.used_bytes)
+    remove_record(&consumer.pending_entry_ids, entry_id, sizeof(StreamId), &stream.used_bytes)
     consumer.pending_count -= 1
     return 0
 

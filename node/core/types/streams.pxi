@@ -33,7 +33,7 @@ cdef class StreamValue(Collection):
     cdef int64_t number
     cdef const char *position
     cdef StreamEntry entry
-    cdef readonly StreamId entry_id
+    cdef readonly StreamId current_entry_id
     # A cached read position, since readers usually continue where the last read ended. In node
     # `read_node`, all entries before offset `read_offset` have IDs below `read_from`. The cache is
     # empty if `read_offset` is 0.
@@ -46,7 +46,7 @@ cdef class StreamValue(Collection):
         self.groups, self.used_bytes = NO_GROUPS, STREAM_BYTES
 
     def __init__(self, limits=None):
-        self.limits = limits or Limits()
+        self.limits = limits or EncodingLimits()
 
     def __dealloc__(self):
         clear_row(&self.nodes, &self.used_bytes)
@@ -88,9 +88,9 @@ cdef class StreamValue(Collection):
         move_row(&self.nodes, cursor)
         for group in self.groups.values():
             move_row(&group.pending, cursor)
-            move_row(&group.released_owner.ids, cursor)
+            move_row(&group.xnack_placeholder.pending_entry_ids, cursor)
             for consumer in group.consumers.values():
-                move_row(&consumer.ids, cursor)
+                move_row(&consumer.pending_entry_ids, cursor)
                 if cursor.is_interrupted_in_collection:
                     return 0
         return 0
@@ -198,7 +198,7 @@ cdef class StreamValue(Collection):
                 and block_at(&self.nodes, self.number).first == self.read_node):
             self.position = block_at(&self.nodes, self.number).at + self.read_offset
 
-    cpdef bint step(self):
+    cpdef bint next_entry(self):
         """Advance to the next entry. Return False if there is none."""
         cdef IdBlock *block
         cdef const char *end
@@ -221,7 +221,7 @@ cdef class StreamValue(Collection):
                 if self.entry.flags & DELETED:
                     continue
                 if self.min_id <= self.entry.id <= self.max_id:
-                    self.entry_id = self.entry.id
+                    self.current_entry_id = self.entry.id
                     if not self.is_reversed:
                         self.read_from, self.read_node = self.min_id, block.first
                         self.read_offset = <uint32_t>(self.entry.at - block.at)
@@ -237,7 +237,7 @@ cdef class StreamValue(Collection):
     cdef list read(self, int64_t count):
         """Return up to `count` further entries (0 for all)."""
         cdef list found = []
-        while self.step():
+        while self.next_entry():
             found.append((
                 self.entry.id, fields_of(block_at(&self.nodes, self.number), &self.entry)))
             count -= 1
@@ -260,12 +260,12 @@ cdef class StreamValue(Collection):
 
     cpdef bint has_entry(self, StreamId entry_id):
         self.seek(entry_id, entry_id)
-        return self.step()
+        return self.next_entry()
 
     cpdef StreamId last_entry_id(self):
         """Return the highest ID of an existing entry, or 0 if there is none."""
         self.seek(0, LARGEST_ID, True)
-        return self.entry.id if self.step() else 0
+        return self.entry.id if self.next_entry() else 0
 
     # --- removing ---
 
@@ -302,7 +302,7 @@ cdef class StreamValue(Collection):
 
     cdef void find_first(self) noexcept:
         self.seek(0, LARGEST_ID)
-        self.first_id = self.entry.id if self.step() else 0
+        self.first_id = self.entry.id if self.next_entry() else 0
 
     cpdef int64_t trim_to_length(self, int64_t longest, bint is_approximate, int64_t limit=0):
         cdef int64_t before = self.size
@@ -366,7 +366,7 @@ cdef class StreamValue(Collection):
         for consumer in list(group.consumers):
             self.delete_consumer(group, consumer)
         clear_row(&group.pending, &self.used_bytes)
-        clear_row(&group.released_owner.ids, &self.used_bytes)
+        clear_row(&group.xnack_placeholder.pending_entry_ids, &self.used_bytes)
         self.used_bytes -= GROUP_BYTES + len(name)
         return True
 
@@ -385,11 +385,11 @@ cdef class StreamValue(Collection):
         if consumer is None:
             return -1
         pending_count = consumer.pending_count
-        group.seek(0, LARGEST_ID, consumer)
-        while group.step():
-            acknowledge_entry(self, group, group.pending_id)
+        group.seek_pending(0, LARGEST_ID, consumer)
+        while group.next_pending():
+            acknowledge_entry(self, group, group.current_pending_id)
         del group.consumers[name]
-        clear_row(&consumer.ids, &self.used_bytes)
+        clear_row(&consumer.pending_entry_ids, &self.used_bytes)
         self.used_bytes -= GROUP_BYTES + len(name)
         return pending_count
 
@@ -400,24 +400,24 @@ cdef class StreamValue(Collection):
     cpdef bint acknowledge(self, ConsumerGroup group, StreamId entry_id):
         return acknowledge_entry(self, group, entry_id)
 
-    cpdef int forget(self, StreamId first, StreamId last) except -1:
+    cpdef int remove_pending_in_range(self, StreamId first, StreamId last) except -1:
         """Remove the pending entries in an inclusive ID range from all groups."""
         cdef ConsumerGroup group
         for group in self.groups.values():
-            group.seek(first, last)
-            while group.step():
-                acknowledge_entry(self, group, group.pending_id)
+            group.seek_pending(first, last)
+            while group.next_pending():
+                acknowledge_entry(self, group, group.current_pending_id)
         return 0
 
     cpdef bint is_referenced(self, StreamId entry_id):
         """Return whether any group has an entry pending or hasn't delivered it yet."""
         cdef ConsumerGroup group
         for group in self.groups.values():
-            if entry_id > group.last_id or group.find(entry_id):
+            if entry_id > group.last_id or group.select_pending(entry_id):
                 return True
         return False
 
-    def adopt_producers(self, producers):
+    def set_idempotent_producers(self, producers):
         """Attach the producer state and account for its memory. Call this after each change."""
         self.used_bytes += producers.used_bytes - self.producer_bytes
         self.producer_bytes = producers.used_bytes

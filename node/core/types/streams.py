@@ -13,25 +13,25 @@ from ...values.memory import bytes_object_size
 from ...values.numbers import INTEGER_MAXIMUM
 from ...values.producers import IdempotentProducers
 from ...values.streamids import LARGEST_ID, Entry, Fields, StreamId
-from ..state import Limits
+from ..state import EncodingLimits
 from .stream_groups import Consumer, ConsumerGroup, acknowledge, assign_pending
 from .stream_nodes import StreamNode, parse_node
 
-_ENTRY_BYTES: Final = 200
-_MEMBER_BYTES: Final = 400
-_PENDING_BYTES: Final = 250
+_ENTRY_OVERHEAD_BYTES: Final = 200
+_OBJECT_OVERHEAD_BYTES: Final = 400
+_PENDING_ENTRY_BYTES: Final = 250
 
 
 class StreamValue:
     """A stream of entries, ordered by ID."""
 
     __slots__ = (
-        "_first_ids",
+        "_node_first_ids",
         "_nodes",
-        "_rest",
+        "_seek_iterator",
+        "current_entry_id",
+        "current_fields",
         "entries_added",
-        "entry_id",
-        "fields",
         "first_id",
         "groups",
         "last_id",
@@ -43,8 +43,8 @@ class StreamValue:
 
     encoding: Final = b"stream"
 
-    def __init__(self, limits: Limits | None = None) -> None:
-        self.limits = limits or Limits()
+    def __init__(self, limits: EncodingLimits | None = None) -> None:
+        self.limits = limits or EncodingLimits()
         #: The current number of entries, and the total number ever added.
         self.size = self.entries_added = 0
         #: The lowest existing ID (0 if empty), the highest ID ever added, and the highest ID
@@ -54,12 +54,12 @@ class StreamValue:
         #: The state of idempotent producers, or None until one has added an entry.
         self.producers: IdempotentProducers | None = None
         #: The current entry, set by `step`.
-        self.entry_id = 0
-        self.fields: Fields = ()
-        self._rest: Iterator[Entry] = iter(())
+        self.current_entry_id = 0
+        self.current_fields: Fields = ()
+        self._seek_iterator: Iterator[Entry] = iter(())
         self._nodes: list[StreamNode] = []
         #: The first ID of each node, for bisecting.
-        self._first_ids: list[StreamId] = []
+        self._node_first_ids: list[StreamId] = []
 
     def __len__(self) -> int:
         return self.size
@@ -69,7 +69,7 @@ class StreamValue:
         nodes = self._nodes
         if not nodes or nodes[-1].is_full(fields, self.limits):
             nodes.append(StreamNode(entry_id, fields[::2]))
-            self._first_ids.append(entry_id)
+            self._node_first_ids.append(entry_id)
         nodes[-1].add((entry_id, fields))
         self.last_id = entry_id
         # XSETID can set the counter to its maximum.
@@ -82,38 +82,40 @@ class StreamValue:
 
     def seek(self, min_id: StreamId, max_id: StreamId, is_reversed: bool = False) -> None:
         """Prepare `step` to iterate over a range. Adding or removing entries invalidates it."""
-        self._rest = self._between(min_id, max_id, is_reversed)
+        self._seek_iterator = self._entries_between(min_id, max_id, is_reversed)
 
-    def step(self) -> bool:
+    def next_entry(self) -> bool:
         """Advance to the next entry. Return False if there is none."""
-        entry = next(self._rest, None)
+        entry = next(self._seek_iterator, None)
         if entry is None:
             return False
-        self.entry_id, self.fields = entry
+        self.current_entry_id, self.current_fields = entry
         return True
 
-    def _between(self, min_id: StreamId, max_id: StreamId, is_reversed: bool) -> Iterator[Entry]:
-        start = max(bisect_right(self._first_ids, min_id) - 1, 0)
-        numbers = range(start, bisect_right(self._first_ids, max_id))
+    def _entries_between(
+        self, min_id: StreamId, max_id: StreamId, is_reversed: bool
+    ) -> Iterator[Entry]:
+        start = max(bisect_right(self._node_first_ids, min_id) - 1, 0)
+        numbers = range(start, bisect_right(self._node_first_ids, max_id))
         for number in reversed(numbers) if is_reversed else numbers:
-            entries = self._nodes[number].between(min_id, max_id)
+            entries = self._nodes[number].entries_between(min_id, max_id)
             yield from reversed(entries) if is_reversed else entries
 
     def range(self, start: StreamId, end: StreamId, count: int = 0) -> list[Entry]:
         """Return the first `count` entries (0 for all) from `start` to `end`."""
-        return list(islice(self._between(start, end, False), count or None))
+        return list(islice(self._entries_between(start, end, False), count or None))
 
     def __iter__(self) -> Iterator[Entry]:
-        return self._between(0, LARGEST_ID, False)
+        return self._entries_between(0, LARGEST_ID, False)
 
     def has_entry(self, entry_id: StreamId) -> bool:
         """Return whether an entry exists."""
         self.seek(entry_id, entry_id)
-        return self.step()
+        return self.next_entry()
 
     def last_entry_id(self) -> StreamId:
         """Return the highest ID of an existing entry, or 0. `last_id` may have been deleted."""
-        return next((entry_id for entry_id, _ in self._between(0, LARGEST_ID, True)), 0)
+        return next((entry_id for entry_id, _ in self._entries_between(0, LARGEST_ID, True)), 0)
 
     # --- removing ----------------------------------------------------------------------------
 
@@ -121,17 +123,17 @@ class StreamValue:
         """Delete an entry, like XDEL, and return whether it existed."""
         if not self.has_entry(entry_id):
             return False
-        number = bisect_right(self._first_ids, entry_id) - 1
+        number = bisect_right(self._node_first_ids, entry_id) - 1
         node = self._nodes[number]
-        node.deleted.add(entry_id)
+        node.deleted_ids.add(entry_id)
         if not len(node):
-            del self._nodes[number], self._first_ids[number]
+            del self._nodes[number], self._node_first_ids[number]
         self.size -= 1
         self.max_deleted_id = max(self.max_deleted_id, entry_id)
-        self._find_first()
+        self._update_first_id()
         return True
 
-    def _find_first(self) -> None:
+    def _update_first_id(self) -> None:
         self.first_id = next((entry_id for entry_id, _ in self), 0)
 
     def trim_to_length(self, longest: int, is_approximate: bool, limit: int = 0) -> int:
@@ -148,12 +150,14 @@ class StreamValue:
             if self.size - gone - size < longest:
                 if not is_approximate:
                     excess = self.size - gone - longest
-                    node.deleted.update([each for each, _ in node.between(0, LARGEST_ID)[:excess]])
+                    node.deleted_ids.update(
+                        [each for each, _ in node.entries_between(0, LARGEST_ID)[:excess]]
+                    )
                     gone += excess
                 break
             gone += size
             dropped += 1
-        return self._after_trimming(dropped, gone)
+        return self._drop_trimmed_nodes(dropped, gone)
 
     def trim_below(self, lowest: StreamId, is_approximate: bool, limit: int = 0) -> int:
         """Delete the entries with IDs below `lowest`. See `trim_to_length`."""
@@ -164,19 +168,19 @@ class StreamValue:
                 break
             if node.entries[-1][0] >= lowest:
                 if lowest and not is_approximate:
-                    excess = [each for each, _ in node.between(0, lowest - 1)]
-                    node.deleted.update(excess)
+                    excess = [each for each, _ in node.entries_between(0, lowest - 1)]
+                    node.deleted_ids.update(excess)
                     gone += len(excess)
                 break
             gone += size
             dropped += 1
-        return self._after_trimming(dropped, gone)
+        return self._drop_trimmed_nodes(dropped, gone)
 
-    def _after_trimming(self, dropped: int, gone: int) -> int:
-        del self._nodes[:dropped], self._first_ids[:dropped]
+    def _drop_trimmed_nodes(self, dropped: int, gone: int) -> int:
+        del self._nodes[:dropped], self._node_first_ids[:dropped]
         self.size -= gone
         if gone:
-            self._find_first()
+            self._update_first_id()
         return gone
 
     # --- groups ------------------------------------------------------------------------------
@@ -206,7 +210,7 @@ class StreamValue:
         consumer = group.consumers.pop(name, None)
         if consumer is None:
             return -1
-        for entry_id in (ids := consumer.ids[:]):
+        for entry_id in (ids := consumer.pending_entry_ids[:]):
             acknowledge(group, entry_id)
         return len(ids)
 
@@ -225,12 +229,12 @@ class StreamValue:
         """Remove a pending entry and return whether it existed."""
         return acknowledge(group, entry_id)
 
-    def forget(self, first: StreamId, last: StreamId) -> None:
+    def remove_pending_in_range(self, first: StreamId, last: StreamId) -> None:
         """Remove the pending entries in an inclusive ID range from all groups."""
         for group in self.groups.values():
-            group.seek(first, last)
-            while group.step():
-                acknowledge(group, group.pending_id)
+            group.seek_pending(first, last)
+            while group.next_pending():
+                acknowledge(group, group.current_pending_id)
 
     def is_referenced(self, entry_id: StreamId) -> bool:
         """Return whether any group has an entry pending or hasn't delivered it yet."""
@@ -238,7 +242,7 @@ class StreamValue:
             entry_id > group.last_id or entry_id in group.pending for group in self.groups.values()
         )
 
-    def adopt_producers(self, producers: IdempotentProducers) -> None:
+    def set_idempotent_producers(self, producers: IdempotentProducers) -> None:
         """Attach the state of idempotent producers."""
         self.producers = producers
         self.limits.register_producers(producers)
@@ -247,7 +251,7 @@ class StreamValue:
 
     def node_ids(self) -> list[StreamId]:
         """Return the first ID of each node."""
-        return self._first_ids
+        return self._node_first_ids
 
     @property
     def node_count(self) -> int:
@@ -264,20 +268,20 @@ class StreamValue:
         if node is None or (self._nodes and first_id <= self._nodes[-1].entries[-1][0]):
             return False
         self._nodes.append(node)
-        self._first_ids.append(first_id)
+        self._node_first_ids.append(first_id)
         self.size += len(node)
         self.entries_added += len(node)
         self.last_id = node.entries[-1][0]
-        self._find_first()
+        self._update_first_id()
         return True
 
     def estimate_bytes(self, samples: int) -> int:
         """Estimate the memory usage. `samples` is ignored."""
-        total = _MEMBER_BYTES + self.size * _ENTRY_BYTES
+        total = _OBJECT_OVERHEAD_BYTES + self.size * _ENTRY_OVERHEAD_BYTES
         if self.producers is not None:
             total += self.producers.used_bytes
         for group in self.groups.values():
             members = 1 + len(group.consumers)
-            total += members * (_MEMBER_BYTES + bytes_object_size(len(group.name)))
-            total += group.pending_count * _PENDING_BYTES
+            total += members * (_OBJECT_OVERHEAD_BYTES + bytes_object_size(len(group.name)))
+            total += group.pending_count * _PENDING_ENTRY_BYTES
         return total

@@ -143,10 +143,10 @@ cdef class Vectors:
         release(&self.blocks)
 
     @staticmethod
-    def prepare():
+    def import_numpy():
         pass
 
-    def vector_of(self, bytes data not None, bytes kind not None):
+    def parse_vector(self, bytes data not None, bytes kind not None):
         cdef char code = PyBytes_AS_STRING(kind)[0]
         cdef size_t size = 8 if code == c"d" else 4 if code == c"f" else 2 if code in b"eE" else 1
         if <size_t>len(data) != size * self.dimensions or self.is_wide != (size == 8):
@@ -288,7 +288,7 @@ cdef inline int64_t hamming_distance(
     return total
 
 
-def compare_rows_with(rows, bytes row not None, *, bint are_bits):
+def dot_products_with_rows(rows, bytes row not None, *, bint are_bits):
     cdef View view
     cdef size_t size = len(row), index
     cdef const int8_t *query = <const int8_t *>PyBytes_AS_STRING(row)

@@ -25,27 +25,27 @@ class Vectors:
         """
         self._numpy = import_module("numpy")
         self._dimensions, self._metric = dimensions, metric
-        self._kind = self._numpy.dtype("d" if is_wide else "f")
-        self.row_bytes: int = 8 + dimensions * self._kind.itemsize
-        self._block_rows = 1 + _BLOCK_BYTES // self.row_bytes
+        self._dtype = self._numpy.dtype("d" if is_wide else "f")
+        self.row_bytes: int = 8 + dimensions * self._dtype.itemsize
+        self._rows_per_block = 1 + _BLOCK_BYTES // self.row_bytes
         #: Each block holds the document numbers (0 for an unused row) and the vectors.
         self._blocks: list[tuple[Any, Any]] = []
-        self._used = 0
-        self._unused: list[int] = []
+        self._allocated_row_count = 0
+        self._free_row_indexes: list[int] = []
 
     @staticmethod
-    def prepare() -> None:
+    def import_numpy() -> None:
         """Import NumPy in advance, from any thread. Raise ImportError if it is missing."""
         import_module("numpy")
 
-    def vector_of(self, data: bytes, kind: bytes) -> bytes:
+    def parse_vector(self, data: bytes, kind: bytes) -> bytes:
         """Convert raw data to a vector for `add` or `nearest`. Raise ValueError if it is invalid.
 
         `kind` is the component type: one of the `struct` codes `dfebB`, or `E` for BFLOAT16.
         """
         numpy = self._numpy
         numbers = numpy.frombuffer(data, "<H" if kind == b"E" else f"<{kind.decode()}")
-        if len(numbers) != self._dimensions or (kind == b"d") != (self._kind == "d"):
+        if len(numbers) != self._dimensions or (kind == b"d") != (self._dtype == "d"):
             raise ValueError("the vector's length or element type does not match the index")
         if kind == b"E":
             numbers = (numbers.astype("I") << 16).view("f")  # BFLOAT16 is the top of FLOAT32.
@@ -54,28 +54,34 @@ class Vectors:
                 numbers = numbers.astype("d")
                 length = numpy.sqrt(numpy.einsum("i,i", numbers, numbers))
                 # RediSearch rounds the norm first. Do the same unless that overflows or underflows.
-                rounded = length.astype(self._kind)
-                numbers /= rounded if numpy.finfo(self._kind).tiny <= rounded < inf else length or 1
-            return bytes(numbers.astype(self._kind).data)
+                rounded = length.astype(self._dtype)
+                numbers /= (
+                    rounded if numpy.finfo(self._dtype).tiny <= rounded < inf else length or 1
+                )
+            return bytes(numbers.astype(self._dtype).data)
 
     def add(self, number: int, vector: bytes) -> int:
-        """Store a vector returned by `vector_of`, and return its row index."""
-        numpy, rows = self._numpy, self._block_rows
-        row = numpy.frombuffer(vector, self._kind).reshape(self._dimensions)
-        row_index = self._unused.pop() if self._unused else self._used
+        """Store a vector returned by `parse_vector`, and return its row index."""
+        numpy, rows = self._numpy, self._rows_per_block
+        row = numpy.frombuffer(vector, self._dtype).reshape(self._dimensions)
+        row_index = (
+            self._free_row_indexes.pop() if self._free_row_indexes else self._allocated_row_count
+        )
         if row_index == len(self._blocks) * rows:
-            self._blocks.append((numpy.zeros(rows, "q"), numpy.zeros((rows, len(row)), self._kind)))
+            self._blocks.append(
+                (numpy.zeros(rows, "q"), numpy.zeros((rows, len(row)), self._dtype))
+            )
         numbers, vectors = self._blocks[row_index // rows]
         numbers[row_index % rows], vectors[row_index % rows] = number, row
-        self._used = max(self._used, row_index + 1)
+        self._allocated_row_count = max(self._allocated_row_count, row_index + 1)
         return row_index
 
     def remove(self, row_index: int) -> None:
         """Clear a row so that another document can reuse it."""
-        if row_index >= self._used:
+        if row_index >= self._allocated_row_count:
             raise IndexError("there is no such row")
-        self._blocks[row_index // self._block_rows][0][row_index % self._block_rows] = 0
-        self._unused.append(row_index)
+        self._blocks[row_index // self._rows_per_block][0][row_index % self._rows_per_block] = 0
+        self._free_row_indexes.append(row_index)
 
     def nearest(
         self,
@@ -91,12 +97,12 @@ class Vectors:
         4-byte index for each row to search, or is None to search all rows.
         """
         numpy, blocks = self._numpy, [*self._blocks]
-        query = numpy.frombuffer(vector, self._kind).reshape(self._dimensions)
+        query = numpy.frombuffer(vector, self._dtype).reshape(self._dimensions)
         selected_rows = [slice(None)] * len(blocks)
         if row_indexes is not None:
             ordered = numpy.sort(numpy.frombuffer(row_indexes, "I"))
-            ends = ordered.searchsorted(numpy.arange(1, len(blocks) + 1) * self._block_rows)
-            selected_rows = numpy.split(ordered % self._block_rows, ends)[:-1]
+            ends = ordered.searchsorted(numpy.arange(1, len(blocks) + 1) * self._rows_per_block)
+            selected_rows = numpy.split(ordered % self._rows_per_block, ends)[:-1]
         if not blocks:
             return {}
         pairs = [*zip(blocks, selected_rows, strict=True)]
@@ -106,7 +112,7 @@ class Vectors:
         distances = numpy.concatenate(found, dtype="d")
         distances[numpy.isnan(distances)] = inf
         is_match = (numbers > 0) & (numbers <= newest) & (distances <= radius)
-        if count is not None and count < is_match.sum():
+        if count is not None and count < is_match.checked_add():
             is_match &= distances <= numpy.partition(distances[is_match], count)[count]
         numbers, distances = numbers[is_match], distances[is_match]
         order = numpy.lexsort((numbers, distances))[:count]
@@ -119,7 +125,7 @@ class Vectors:
         return self._numpy.einsum("ij,ij->i", differences, differences)
 
 
-def compare_rows_with(rows: Any, row: bytes, *, are_bits: bool) -> bytes:
+def dot_products_with_rows(rows: Any, row: bytes, *, are_bits: bool) -> bytes:
     """Return the dot product of `row` with each row in a buffer, as packed floats.
 
     Components are signed bytes. If `are_bits` is set, return the Hamming distances instead. This
@@ -135,7 +141,7 @@ def compare_rows_with(rows: Any, row: bytes, *, are_bits: bool) -> bytes:
     for start in range(0, len(matrix), step):
         some = matrix[start : start + step]
         if are_bits:
-            results[start : start + step] = counts[some ^ query].sum(axis=1, dtype="i")
+            results[start : start + step] = counts[some ^ query].checked_add(axis=1, dtype="i")
         else:
             results[start : start + step] = numpy.einsum("ij,j->i", some, query, dtype="d")
     return bytes(results.data)

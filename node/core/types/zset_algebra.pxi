@@ -36,9 +36,9 @@ cdef inline double nan_to_zero(double score) noexcept:
 
 @cython.final
 cdef class ZSetOperation:
-    cdef readonly int count
+    cdef readonly int input_count
     cdef int aggregate
-    cdef Limits limits
+    cdef EncodingLimits limits
     # Keeps the sets alive.
     cdef list values
     cdef WeightedSet *sets
@@ -51,7 +51,7 @@ cdef class ZSetOperation:
     cdef int add(self, Collection value) except -1:
         """Add an input set. `sets` must have room for it."""
         cdef SetValue numbers
-        cdef WeightedSet *each = &self.sets[self.count]
+        cdef WeightedSet *each = &self.sets[self.input_count]
         if type(value) is ZSetValue:
             each.size = (<ZSetValue>value).size
         else:
@@ -61,8 +61,8 @@ cdef class ZSetOperation:
                 numbers._convert_from_intset(HASHTABLE)  # Give each member a stable address.
                 value = numbers
         self.values.append(value)
-        each.value, each.weight, each.position = <PyObject *>value, 1, self.count
-        self.count += 1
+        each.value, each.weight, each.position = <PyObject *>value, 1, self.input_count
+        self.input_count += 1
         return 0
 
     cdef int set_weight(self, int index, double weight) noexcept:
@@ -110,14 +110,14 @@ cdef class ZSetOperation:
         """Return whether a set contains a member, and store its weighted score in `score`."""
         if type(<object>source.value) is not ZSetValue:
             score[0] = source.weight
-            return (<SetValue>source.value).holds(text)
+            return (<SetValue>source.value).has_member(text)
         if not (<ZSetValue>source.value).find(text):
             return False
         score[0] = source.weight * (
-            1 if self.aggregate == AGGREGATE_COUNT else (<ZSetValue>source.value).score)
+            1 if self.aggregate == AGGREGATE_COUNT else (<ZSetValue>source.value).found_score)
         return True
 
-    cdef inline double _combined(self, double score, double other) noexcept:
+    cdef inline double _aggregate_scores(self, double score, double other) noexcept:
         if self.aggregate == AGGREGATE_MIN:
             return other if other < score else score
         if self.aggregate == AGGREGATE_MAX:
@@ -133,7 +133,7 @@ cdef class ZSetOperation:
         cdef ScoredMember *each
         cdef ScoredMember *known
         cdef int number
-        for number in range(self.count):
+        for number in range(self.input_count):
             total += self.sets[number].size
         while mask < <uint64_t>(2 * total):
             mask *= 2
@@ -142,8 +142,8 @@ cdef class ZSetOperation:
         if hash_table == NULL:
             raise MemoryError
         mask -= 1
-        qsort(self.sets, self.count, sizeof(WeightedSet), compare_sizes)
-        for number in range(self.count):
+        qsort(self.sets, self.input_count, sizeof(WeightedSet), compare_sizes)
+        for number in range(self.input_count):
             start = found
             self._read(&self.sets[number], &self.members[start])
             for index in range(start, start + self.sets[number].size):
@@ -151,7 +151,7 @@ cdef class ZSetOperation:
                 while hash_table[position]:
                     known = &self.members[hash_table[position] - 1]
                     if known.hash == each.hash and slices_equal(known.text, each.text):
-                        known.score = self._combined(known.score, each.score)
+                        known.score = self._aggregate_scores(known.score, each.score)
                         break
                     position = position + 1 & mask
                 else:
@@ -159,22 +159,22 @@ cdef class ZSetOperation:
                     found += 1
                     hash_table[position] = <uint32_t>found
         free(hash_table)
-        return self._result(found, is_stored)
+        return self._build_result(found, is_stored)
 
     cdef int64_t _intersect(self, int64_t limit) except -1:
         """Collect the members of the smallest set that are in all others, and return the count."""
         cdef int64_t found = 0, index
         cdef double score, other = 0
         cdef int number
-        qsort(self.sets, self.count, sizeof(WeightedSet), compare_sizes)
+        qsort(self.sets, self.input_count, sizeof(WeightedSet), compare_sizes)
         self._allocate_members(self.sets[0].size)
         self._read(&self.sets[0], self.members)
         for index in range(self.sets[0].size):
             score = self.members[index].score
-            for number in range(1, self.count):
+            for number in range(1, self.input_count):
                 if not self._lookup_score(&self.sets[number], self.members[index].text, &other):
                     break
-                score = self._combined(score, other)
+                score = self._aggregate_scores(score, other)
             else:
                 self.members[found] = self.members[index]
                 self.members[found].score = score
@@ -184,7 +184,7 @@ cdef class ZSetOperation:
         return found
 
     cdef ZSetValue intersection(self, bint is_stored):
-        return self._result(self._intersect(0), is_stored)
+        return self._build_result(self._intersect(0), is_stored)
 
     cdef int64_t intersection_size(self, int64_t limit) except -1:
         return self._intersect(limit)
@@ -196,15 +196,15 @@ cdef class ZSetOperation:
         self._allocate_members(self.sets[0].size)
         self._read(&self.sets[0], self.members)
         for index in range(self.sets[0].size):
-            for number in range(1, self.count):
+            for number in range(1, self.input_count):
                 if self._lookup_score(&self.sets[number], self.members[index].text, &other):
                     break
             else:
                 self.members[found] = self.members[index]
                 found += 1
-        return self._result(found, is_stored)
+        return self._build_result(found, is_stored)
 
-    cdef ZSetValue _result(self, int64_t count, bint is_stored):
+    cdef ZSetValue _build_result(self, int64_t count, bint is_stored):
         cdef ZSetValue result = ZSetValue(None, self.limits)
         cdef int64_t index
         for index in range(1, count):

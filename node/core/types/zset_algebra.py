@@ -10,7 +10,7 @@ from typing import Final
 
 from ...errors import WRONG_TYPE
 from ..call.call import Call
-from ..state import Limits
+from ..state import EncodingLimits
 from .sets import SetValue
 from .zsets import ZSetValue
 
@@ -28,10 +28,10 @@ class ZSetOperation:
     does.
     """
 
-    def __init__(self, values: list[ZSetValue | SetValue], limits: Limits) -> None:
-        self.count = len(values)
+    def __init__(self, values: list[ZSetValue | SetValue], limits: EncodingLimits) -> None:
+        self.input_count = len(values)
         self.aggregate = AGGREGATE_SUM
-        self._values, self._weights, self._limits = values, [1.0] * self.count, limits
+        self._values, self._weights, self._limits = values, [1.0] * self.input_count, limits
 
     def set_weight(self, index: int, weight: float) -> None:
         """Set the weight of an input. Weights and `aggregate` must be set before the operation."""
@@ -40,16 +40,16 @@ class ZSetOperation:
     def union(self, is_stored: bool) -> ZSetValue:
         """Return the members that are in any of the sets."""
         scores: dict[bytes, float] = {}
-        for index in self._by_size():
-            for member, score in self._scores_in(index):
+        for index in self._input_indexes_by_size():
+            for member, score in self._weighted_scores_of_input(index):
                 scores[member] = (
-                    self._combined(scores[member], score) if member in scores else score
+                    self._aggregate_scores(scores[member], score) if member in scores else score
                 )
-        return self._result(scores, is_stored)
+        return self._build_result(scores, is_stored)
 
     def intersection(self, is_stored: bool) -> ZSetValue:
         """Return the members that are in all of the sets."""
-        return self._result(self._intersect(0), is_stored)
+        return self._build_result(self._intersect(0), is_stored)
 
     def intersection_size(self, limit: int) -> int:
         """Return the size of the intersection, up to `limit` (0 for no limit)."""
@@ -60,44 +60,44 @@ class ZSetOperation:
         others = self._values[1:]
         scores = {
             member: score
-            for member, score in self._scores_in(0)
+            for member, score in self._weighted_scores_of_input(0)
             if not any(member in other for other in others)
         }
-        return self._result(scores, is_stored)
+        return self._build_result(scores, is_stored)
 
     def _intersect(self, limit: int) -> dict[bytes, float]:
-        first, *others = self._by_size()
+        first, *others = self._input_indexes_by_size()
         found: dict[bytes, float] = {}
-        for member, score in self._scores_in(first):
+        for member, score in self._weighted_scores_of_input(first):
             if all(member in self._values[other] for other in others):
                 for other in others:
-                    score = self._combined(score, self._score_of(other, member))
+                    score = self._aggregate_scores(score, self._weighted_score(other, member))
                 found[member] = score
                 if len(found) == limit:
                     break
         return found
 
-    def _by_size(self) -> list[int]:
-        return sorted(range(self.count), key=lambda index: len(self._values[index]))
+    def _input_indexes_by_size(self) -> list[int]:
+        return sorted(range(self.input_count), key=lambda index: len(self._values[index]))
 
-    def _scores_in(self, index: int) -> Iterable[tuple[bytes, float]]:
+    def _weighted_scores_of_input(self, index: int) -> Iterable[tuple[bytes, float]]:
         for member in self._values[index]:
-            score = self._score_of(index, member)
+            score = self._weighted_score(index, member)
             yield member, 0.0 if isnan(score) else score
 
-    def _score_of(self, index: int, member: bytes) -> float:
+    def _weighted_score(self, index: int, member: bytes) -> float:
         value = self._values[index]
         has_score = isinstance(value, ZSetValue) and self.aggregate != AGGREGATE_COUNT
         return self._weights[index] * (value[member] if has_score else 1.0)  # type: ignore[index]
 
-    def _combined(self, score: float, other: float) -> float:
+    def _aggregate_scores(self, score: float, other: float) -> float:
         if self.aggregate == AGGREGATE_MIN:
             return other if other < score else score
         if self.aggregate == AGGREGATE_MAX:
             return other if other > score else score
         return 0.0 if isnan(score + other) else score + other
 
-    def _result(self, scores: dict[bytes, float], is_stored: bool) -> ZSetValue:
+    def _build_result(self, scores: dict[bytes, float], is_stored: bool) -> ZSetValue:
         result = ZSetValue(scores, self._limits)
         if is_stored and result.is_compact:
             # In a listpack, Redis stores whole scores as integers, so -0.0 becomes 0.

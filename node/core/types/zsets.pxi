@@ -13,15 +13,15 @@ cdef enum:
 cdef class ZSetValue(ScoreOrder):
     cdef public bint is_compact
     # The score set by `find`, and the range set by `remember`.
-    cdef double score
-    cdef int64_t start, stop
+    cdef double found_score
+    cdef int64_t selected_start, selected_stop
 
-    def __init__(self, scores=None, Limits limits=None):
-        self.limits, self.is_compact = limits or Limits(), True
+    def __init__(self, scores=None, EncodingLimits limits=None):
+        self.limits, self.is_compact = limits or EncodingLimits(), True
         if scores:
             for member, score in scores.items():
                 self.add(member, score)
-            self.settle()
+            self.choose_final_encoding()
 
     # --- for the store ----------------------------------------------------------------------------
 
@@ -68,10 +68,10 @@ cdef class ZSetValue(ScoreOrder):
         cdef int index = self._find(&member, member_hash(&member), &number)
         if index < 0:
             return False
-        self.score = score_in(self.blocks[number].at, index)
+        self.found_score = score_in(self.blocks[number].at, index)
         return True
 
-    cdef inline int expect(self, int64_t count) noexcept:
+    cdef inline int prepare_encoding(self, int64_t count) noexcept:
         if count > self.limits.zset_max_listpack_entries:
             self.is_compact = False
         return 0
@@ -138,8 +138,8 @@ cdef class ZSetValue(ScoreOrder):
         cdef MemberLocation location = self._locate_rank(rank)
         return self._score(&location)
 
-    cdef inline int remember(self, int64_t start, int64_t stop) noexcept:
-        self.start, self.stop = start, stop
+    cdef inline int select_rank_range(self, int64_t start, int64_t stop) noexcept:
+        self.selected_start, self.selected_stop = start, stop
         return 0
 
     # --- for Python -------------------------------------------------------------------------------
@@ -148,7 +148,7 @@ cdef class ZSetValue(ScoreOrder):
         cdef Slice text = bytes_to_slice(member)
         return self._put(&text, score) == 2
 
-    def settle(self):
+    def choose_final_encoding(self):
         cdef MemberLocation location
         cdef Slice text
         cdef int64_t remaining
@@ -175,10 +175,10 @@ cdef class ZSetValue(ScoreOrder):
     def __getitem__(self, bytes member not None):
         if not self.find(bytes_to_slice(member)):
             raise KeyError(member)
-        return self.score
+        return self.found_score
 
     def get(self, bytes member not None):
-        return self.score if self.find(bytes_to_slice(member)) else None
+        return self.found_score if self.find(bytes_to_slice(member)) else None
 
     def __iter__(self):
         for member, _ in self.items():
@@ -323,14 +323,14 @@ COLLECTIONS[ZSET >> KIND_SHIFT] = ZSetValue
 
 
 cdef inline ZSetValue zset_at(Call call, int index):
-    return <ZSetValue>call.open(index, ZSET)
+    return <ZSetValue>call.open_collection(index, ZSET)
 
 
 cdef inline ZSetValue new_zset(ZSetValue like):
     return ZSetValue(None, like.limits)
 
 
-cdef inline bint is_below(Slice text, Slice bound, bint or_equal) noexcept:
+cdef inline bint is_lex_below(Slice text, Slice bound, bint or_equal) noexcept:
     cdef int order = compare_slices(&text, &bound)
     return order < 0 or (order == 0 and or_equal)
 
@@ -363,7 +363,7 @@ cdef int reply_members(Call call, ZSetValue zset, int64_t start, int64_t stop, b
             call.reply_array(2)
         call.reply_bulk(zset._text(&location))
         if with_scores:
-            call.reply_number(zset._score(&location))
+            call.reply_double(zset._score(&location))
         zset._step(&location, -1 if is_reversed else 1)
         remaining -= 1
     return 0
@@ -372,7 +372,7 @@ cdef int reply_members(Call call, ZSetValue zset, int64_t start, int64_t stop, b
 # --- snapshots ------------------------------------------------------------------------------------
 
 
-def save_scores(ZSetValue value not None, size_t longest, encode, uint32_t start,
+def encode_members_with_scores(ZSetValue value not None, size_t longest, encode, uint32_t start,
                 size_t max_bytes):
     cdef Buffer buffer
     cdef MemberLocation location
@@ -399,7 +399,8 @@ def save_scores(ZSetValue value not None, size_t longest, encode, uint32_t start
         free(buffer.at)
 
 
-def load_scores(ZSetValue value not None, bytes data not None, size_t start, size_t end_offset,
+def load_members_with_scores(
+        ZSetValue value not None, bytes data not None, size_t start, size_t end_offset,
                 size_t count):
     cdef const unsigned char *origin = <const unsigned char *>PyBytes_AS_STRING(data)
     cdef const unsigned char *end = origin + min(end_offset, <size_t>PyBytes_GET_SIZE(data))

@@ -12,13 +12,13 @@ from ...values.memory import bytes_object_size
 from ...values.numbers import parse_float_loosely
 from ...values.scancursor import SHRINK_CHECK_MASK, ScanIndex, ScannableCollection
 from ..call.call import Call, Slice
-from ..state import Limits
+from ..state import EncodingLimits
 from ..store.packed import Packable
 
-_EMPTY_BYTES: Final = 400
+_EMPTY_ZSET_BYTES: Final = 400
 #: Each score and each element of the sorted list is a separate object.
-_MEMBER_BYTES: Final = 150
-_text_of: Final = itemgetter(1)
+_MEMBER_OVERHEAD_BYTES: Final = 150
+_get_member_of_pair: Final = itemgetter(1)
 
 
 class ZSetValue(dict[bytes, float], ScannableCollection, Packable):
@@ -28,22 +28,30 @@ class ZSetValue(dict[bytes, float], ScannableCollection, Packable):
     are ordered lexicographically.
     """
 
-    __slots__ = ("_ranked", "_scan_index", "is_compact", "limits", "score", "start", "stop")
+    __slots__ = (
+        "_scan_index",
+        "_sorted_pairs_cache",
+        "found_score",
+        "is_compact",
+        "limits",
+        "selected_start",
+        "selected_stop",
+    )
 
     def __init__(
-        self, scores: Mapping[bytes, float] | None = None, limits: Limits | None = None
+        self, scores: Mapping[bytes, float] | None = None, limits: EncodingLimits | None = None
     ) -> None:
         super().__init__(scores or {})
-        self.limits = limits or Limits()
+        self.limits = limits or EncodingLimits()
         #: The score set by `find`.
-        self.score = 0.0
-        #: The range set by `remember`.
-        self.start = self.stop = 0
-        self._ranked: list[tuple[float, bytes]] | None = None
+        self.found_score = 0.0
+        #: The range set by `select_rank_range`.
+        self.selected_start = self.selected_stop = 0
+        self._sorted_pairs_cache: list[tuple[float, bytes]] | None = None
         self._scan_index: ScanIndex | None = None
         #: Whether the set has always stayed within the listpack limits.
         self.is_compact = True
-        self.settle()
+        self.choose_final_encoding()
 
     @property
     def size(self) -> int:
@@ -55,19 +63,19 @@ class ZSetValue(dict[bytes, float], ScannableCollection, Packable):
         """The encoding that OBJECT ENCODING reports."""
         return b"listpack" if self.is_compact else b"skiplist"
 
-    def _order(self) -> list[tuple[float, bytes]]:
-        if self._ranked is None:
-            self._ranked = sorted(zip(self.values(), self, strict=True))
-        return self._ranked
+    def _sorted_pairs(self) -> list[tuple[float, bytes]]:
+        if self._sorted_pairs_cache is None:
+            self._sorted_pairs_cache = sorted(zip(self.values(), self, strict=True))
+        return self._sorted_pairs_cache
 
     # --- for commands ----------------------------------------------------------------------------
 
     def find(self, member: Slice) -> bool:
         """Return whether a member exists, and store its score in `self.score`."""
-        self.score = self.get(member, 0.0)
+        self.found_score = self.get(member, 0.0)
         return member in self
 
-    def expect(self, count: int) -> None:
+    def prepare_encoding(self, count: int) -> None:
         """Choose the encoding up front, as Redis does. Call this before adding `count` members."""
         if count > self.limits.zset_max_listpack_entries:
             self.is_compact = False
@@ -85,14 +93,14 @@ class ZSetValue(dict[bytes, float], ScannableCollection, Packable):
         if old == score:
             return 0
         if self._scan_index is not None and old is None:
-            self._note_change(member, True)
+            self._update_or_drop_index(member, True)
         if old is None:
             self.is_compact = self.is_compact and fits_listpack
-        elif self._ranked is not None:
-            del self._ranked[bisect_left(self._ranked, (old, member))]
+        elif self._sorted_pairs_cache is not None:
+            del self._sorted_pairs_cache[bisect_left(self._sorted_pairs_cache, (old, member))]
         self[member] = score
-        if self._ranked is not None:
-            insort(self._ranked, (score, member))
+        if self._sorted_pairs_cache is not None:
+            insort(self._sorted_pairs_cache, (score, member))
         return 2 if old is None else 1
 
     def discard(self, member: Slice) -> bool:
@@ -100,20 +108,20 @@ class ZSetValue(dict[bytes, float], ScannableCollection, Packable):
         if member not in self:
             return False
         rank = self.rank_of(member)
-        self.remove(rank, rank + 1)
+        self.remove_rank_range(rank, rank + 1)
         return True
 
-    def remove(self, start: int, stop: int) -> None:
+    def remove_rank_range(self, start: int, stop: int) -> None:
         """Remove the members in a range of ranks."""
-        order = self._order()
+        order = self._sorted_pairs()
         for _, member in order[start:stop]:
             del self[member]
-            self._note_change(member, False)
+            self._update_or_drop_index(member, False)
             if not len(self) & SHRINK_CHECK_MASK:
                 self._shrink_if_sparse()
         del order[start:stop]
 
-    def _rebuild(self) -> None:
+    def _shrink_table(self) -> None:
         kept = dict(self)
         self.clear()
         self.update(kept)
@@ -121,49 +129,51 @@ class ZSetValue(dict[bytes, float], ScannableCollection, Packable):
     def rank_of(self, member: Slice) -> int:
         """Return the rank of a member, or -1 if it doesn't exist."""
         score = self.get(member)
-        return -1 if score is None else bisect_left(self._order(), (score, member))
+        return -1 if score is None else bisect_left(self._sorted_pairs(), (score, member))
 
     def rank_of_score(self, score: float, is_after: bool) -> int:
         """Return the number of members with a lower score, or lower or equal if `is_after`."""
         bisect = bisect_right if is_after else bisect_left
-        return bisect(self._order(), score, key=itemgetter(0))
+        return bisect(self._sorted_pairs(), score, key=itemgetter(0))
 
     def rank_of_lex(self, text: Slice, is_after: bool) -> int:
         """Like `rank_of_score`, but compare members. All scores must be equal."""
-        return (bisect_right if is_after else bisect_left)(self._order(), text, key=_text_of)
+        return (bisect_right if is_after else bisect_left)(
+            self._sorted_pairs(), text, key=_get_member_of_pair
+        )
 
     def member_at(self, rank: int) -> Slice:
         """Return the member with the given rank."""
-        return self._order()[rank][1]
+        return self._sorted_pairs()[rank][1]
 
     def score_at(self, rank: int) -> float:
         """Return the score of the member with the given rank."""
-        return self._order()[rank][0]
+        return self._sorted_pairs()[rank][0]
 
-    def remember(self, start: int, stop: int) -> None:
+    def select_rank_range(self, start: int, stop: int) -> None:
         """Store the range of ranks that a command operates on in `start` and `stop`."""
-        self.start, self.stop = start, stop
+        self.selected_start, self.selected_stop = start, stop
 
     # --- for Python ------------------------------------------------------------------------------
 
     def add(self, member: bytes, score: float) -> bool:
         """Add a member to a set under construction, and return whether it is new.
 
-        Call `settle` after adding all members.
+        Call `choose_final_encoding` after adding all members.
         """
         if member in self:
             return False
         self[member] = score
         return True
 
-    def settle(self) -> None:
+    def choose_final_encoding(self) -> None:
         """Choose the encoding that Redis uses for results and loaded values."""
         self.is_compact = (
             len(self) <= self.limits.zset_max_listpack_entries
             and max(map(len, self), default=0) <= self.limits.zset_max_listpack_value
         )
 
-    def in_order(self) -> list[bytes]:
+    def members_in_reply_order(self) -> list[bytes]:
         """Return all members, ordered by score."""
         return self.members(0, len(self))
 
@@ -173,20 +183,22 @@ class ZSetValue(dict[bytes, float], ScannableCollection, Packable):
 
     def pairs(self, start: int, stop: int, is_reversed: bool = False) -> list[tuple[bytes, float]]:
         """Return (member, score) pairs for a range of ranks, optionally in reverse order."""
-        found = [(member, score) for score, member in self._order()[max(start, 0) : max(stop, 0)]]
+        found = [
+            (member, score) for score, member in self._sorted_pairs()[max(start, 0) : max(stop, 0)]
+        ]
         return found[::-1] if is_reversed else found
 
-    def take(self, start: int, stop: int) -> list[tuple[bytes, float]]:
+    def pop_rank_range(self, start: int, stop: int) -> list[tuple[bytes, float]]:
         """Remove a range of ranks, and return the removed (member, score) pairs."""
         taken = self.pairs(start, stop)
-        self.remove(start, stop)
+        self.remove_rank_range(start, stop)
         return taken
 
     def to_builtins(self) -> dict[bytes, float] | None:
         return dict(self) if self.is_compact else None
 
     @classmethod
-    def from_builtins(cls, contents: dict[bytes, float], limits: Limits | None) -> Self:
+    def from_builtins(cls, contents: dict[bytes, float], limits: EncodingLimits | None) -> Self:
         value = cls(contents, limits)
         value.is_compact = True
         return value
@@ -201,7 +213,11 @@ class ZSetValue(dict[bytes, float], ScannableCollection, Packable):
         """Estimate the memory usage by sampling `samples` members (0 for all)."""
         sample = list(islice(self, samples or None))
         seen = sum(bytes_object_size(len(member)) for member in sample)
-        return _EMPTY_BYTES + len(self) * _MEMBER_BYTES + seen * len(self) // max(len(sample), 1)
+        return (
+            _EMPTY_ZSET_BYTES
+            + len(self) * _MEMBER_OVERHEAD_BYTES
+            + seen * len(self) // max(len(sample), 1)
+        )
 
 
 # --- for commands --------------------------------------------------------------------------------
@@ -209,7 +225,7 @@ class ZSetValue(dict[bytes, float], ScannableCollection, Packable):
 
 def zset_at(call: Call, index: int) -> ZSetValue:
     """Return the sorted set at a key, or an empty one if the key is missing."""
-    return call.open(index, ZSetValue, "z")
+    return call.open_collection(index, ZSetValue, "z")
 
 
 def new_zset(like: ZSetValue) -> ZSetValue:
@@ -217,7 +233,7 @@ def new_zset(like: ZSetValue) -> ZSetValue:
     return ZSetValue(None, like.limits)
 
 
-def is_below(text: Slice, bound: Slice, or_equal: bool) -> bool:
+def is_lex_below(text: Slice, bound: Slice, or_equal: bool) -> bool:
     """Return whether `text` sorts before `bound`, or equals it if `or_equal` is set."""
     return text <= bound if or_equal else text < bound
 
@@ -255,13 +271,13 @@ def reply_members(
             call.reply_array(2)
         call.reply_bulk(member)
         if with_scores:
-            call.reply_number(score)
+            call.reply_double(score)
 
 
 # --- snapshots -----------------------------------------------------------------------------------
 
 
-def save_scores(
+def encode_members_with_scores(
     value: ZSetValue, longest: int, encode: Callable[[bytes], bytes], start: int, max_bytes: int
 ) -> tuple[bytes, int]:
     """Like `encode_members`, but write each member followed by its score, highest first."""
@@ -269,7 +285,9 @@ def save_scores(
     return b"".join([encode(text) + pack("<d", score) for text, score in pairs]), 0
 
 
-def load_scores(value: ZSetValue, data: bytes, start: int, end: int, count: int) -> int:
+def load_members_with_scores(
+    value: ZSetValue, data: bytes, start: int, end: int, count: int
+) -> int:
     """Load up to `count` members from a snapshot, and return the offset where loading stopped.
 
     Loading stops at `end`, or at any unusual or corrupt data.

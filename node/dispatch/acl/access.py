@@ -34,21 +34,21 @@ def key_spec_access(spec: KeySpec) -> KeyAccess:
     return access
 
 
-def fixed_access_by_command(specs: Iterable[CommandSpec]) -> dict[str, KeyAccess]:
+def uniform_key_access_by_command(specs: Iterable[CommandSpec]) -> dict[str, KeyAccess]:
     """Return the access of each command that uses all of its keys in one fixed way.
 
     The router's fast key finder is sufficient for these commands. Others need `key_accesses`.
     """
-    found = ((spec.full_name, _fixed_access(spec)) for spec in specs)
+    found = ((spec.full_name, _uniform_key_access(spec)) for spec in specs)
     return {name: access for name, access in found if access is not None}
 
 
-def _fixed_access(command: CommandSpec) -> KeyAccess | None:
-    specs = command.keys
-    if len(specs) != 1 or command.access is not None:
+def _uniform_key_access(command: CommandSpec) -> KeyAccess | None:
+    specs = command.key_specs
+    if len(specs) != 1 or command.key_access_of_request is not None:
         return None
     spec = specs[0]
-    is_plain = isinstance(spec.begin, BeginIndex) and isinstance(spec.find, FindRange)
+    is_plain = isinstance(spec.start_offset, BeginIndex) and isinstance(spec.find, FindRange)
     if not is_plain or spec.has_flag("NOT_KEY") or spec.custom_finder is not None:
         return None
     return key_spec_access(spec)
@@ -56,22 +56,22 @@ def _fixed_access(command: CommandSpec) -> KeyAccess | None:
 
 def key_accesses(command: Command, args: Sequence[bytes]) -> list[tuple[int, KeyAccess]]:
     """Return the position of each key in a request, and the access that it requires."""
-    specs = command.spec.keys
+    specs = command.spec.key_specs
     try:
         found = key_positions(specs, args)
     except InvalidKeySpecError:
         return []
-    if command.spec.access is not None:
-        access = command.spec.access(args)
+    if command.spec.key_access_of_request is not None:
+        access = command.spec.key_access_of_request(args)
         return [(position, access) for position, _ in found]
     return [(position, key_spec_access(spec)) for position, spec in found]
 
 
 def uses_selected_database(spec: CommandSpec) -> bool:
     """Return whether a command reads or modifies the client's selected database."""
-    if spec.keys and Trait.SHARD_CHANNELS not in spec.traits:
+    if spec.key_specs and Trait.KEYS_ONLY_FOR_ROUTING not in spec.traits:
         return True
-    return spec.databases is None and bool(spec.flags & (Flag.READONLY | Flag.WRITE))
+    return spec.db_arg_positions is None and bool(spec.flags & (Flag.READONLY | Flag.WRITE))
 
 
 def channel_positions(command: Command, args: Sequence[bytes]) -> range:

@@ -106,30 +106,30 @@ class Accounts:
         self._gate = gate
         #: Formats a client as in CLIENT LIST.
         self._describe_client = describe
-        self.default = clients.default
-        self._users = {DEFAULT_USER_NAME: self.default}
+        self.default_user = clients.default_user
+        self._users = {DEFAULT_USER_NAME: self.default_user}
         #: The user for work that no client requested, such as applying the replication stream or
         #: loading a file. It has all permissions, regardless of how the default user is configured.
-        self.node = make_default_user()
+        self.internal_user = make_default_user()
         #: The user of other nodes that have proved the cluster secret. It has all permissions too.
         self.peer_node_user = make_default_user()
         self.peer_node_user.name = b"(node)"
         self.log = AclLog()
         #: The `aclfile`, if one is configured.
-        self.file: AclFile | None = None
+        self.acl_file: AclFile | None = None
         #: The contents of the `aclfile` when it was last loaded or saved.
-        self.file_text = b""
+        self.acl_file_text = b""
         #: Reads a password file, or raises OSError. The runtime sets it.
-        self.read_file: Callable[[bytes], bytes] = _raise_no_file_access
+        self.read_password_file: Callable[[bytes], bytes] = _raise_no_file_access
         #: The passwords in each password file. Other threads read this, so it is only replaced.
-        self.file_passwords: Mapping[bytes, PasswordHashes] = {}
+        self.password_hashes_by_file: Mapping[bytes, PasswordHashes] = {}
 
     # --- looking up users -------------------------------------------------------------------------
 
     @property
     def allows_passwordless_login(self) -> bool:
         """Whether new clients are authenticated as the default user without a password."""
-        return self.default.allows_unauthenticated
+        return self.default_user.allows_unauthenticated
 
     def exists(self, name: bytes) -> bool:
         """Return whether a user with this name exists."""
@@ -138,15 +138,15 @@ class Accounts:
     def maybe_user(self, name: bytes) -> User | None:
         return self._users.get(name)
 
-    def in_order(self) -> list[User]:
+    def sorted_users(self) -> list[User]:
         """Return all users, sorted by name."""
         return [self._users[name] for name in sorted(self._users)]
 
-    def lines(self) -> list[str]:
+    def user_config_lines(self) -> list[str]:
         """Return the arguments of the `user` lines for a configuration file."""
         return [
             decode_lossless(format_user_line(user).removeprefix(b"user "))
-            for user in self.in_order()
+            for user in self.sorted_users()
         ]
 
     # --- logging in --------------------------------------------------------------------------
@@ -158,9 +158,11 @@ class Accounts:
         user = self._users.get(name)
         # Check the password even for unknown users, so that timing doesn't reveal which names
         # exist.
-        checked = user or self.default
+        checked = user or self.default_user
         from_files = [
-            each for path in checked.password_files for each in self.file_passwords.get(path, ())
+            each
+            for path in checked.password_files
+            for each in self.password_hashes_by_file.get(path, ())
         ]
         if not checked.accepts_password(password, from_files) or user is None:
             self.record_failed_login(session, name, command_name)
@@ -178,18 +180,18 @@ class Accounts:
         user = self.check_credentials(session, name, password, command_name)
         if user is None:
             return False
-        session.account = user
+        session.acl_user = user
         session.authenticated = True
-        if self._gate.forward is not None:
-            session.start(Credentials(name, password))
+        if self._gate.forward_request is not None:
+            session.start_feature(Credentials(name, password))
         return True
 
     def set_default_password(self, password: str | None) -> None:
         """Apply a new value of `requirepass`. An empty value removes the password."""
         rules = [b"resetpass", b">" + encode_lossless(password)] if password else [b"nopass"]
         allows_all_channels = self._allows_all_channels_by_default
-        self.default.copy_rules_from(
-            self.default.changed(rules, all_channels_by_default=allows_all_channels)
+        self.default_user.copy_rules_from(
+            self.default_user.copy_with_rules(rules, all_channels_by_default=allows_all_channels)
         )
 
     # --- changing users ----------------------------------------------------------------------
@@ -206,20 +208,20 @@ class Accounts:
         old = self._users.get(name)
         try:
             rules = merge_selector_args(rule_args)
-            new = (old or User(name, all_channels_by_default=allows_all_channels)).changed(
+            new = (old or User(name, all_channels_by_default=allows_all_channels)).copy_with_rules(
                 rules, all_channels_by_default=allows_all_channels
             )
         except UnmatchedParenthesisError as failure:
             raise CommandError(
                 b"ERR Unmatched parenthesis in acl selector starting at '%b'."
-                % as_c_string(failure.word)
+                % as_c_string(failure.first_arg)
             ) from None
         except BadRuleError as failure:
             raise CommandError(
                 b"ERR Error in ACL SETUSER modifier '%b': %b"
                 % (as_c_string(failure.rule), failure.cause.text.encode())
             ) from None
-        if not self.file_passwords.keys() >= set(new.password_files):
+        if not self.password_hashes_by_file.keys() >= set(new.password_files):
             # Otherwise, a client could use AUTH to test guesses about any file on the machine.
             raise CommandError(
                 b"ERR password-file only accepts files that the configuration or the ACL file "
@@ -229,39 +231,39 @@ class Accounts:
             self._users[name] = new
         else:
             old.copy_rules_from(new)
-        self._on_change(changed_by)
+        self._on_permissions_changed(changed_by)
 
     def delete_users(self, names: Iterable[bytes], changed_by: Session | None) -> int:
         """Delete users, disconnect their clients, and return the number of deleted users."""
         deleted = [self._users.pop(name) for name in dict.fromkeys(names) if name in self._users]
-        assert self.default not in deleted
-        self._on_change(changed_by)
+        assert self.default_user not in deleted
+        self._on_permissions_changed(changed_by)
         return len(deleted)
 
-    def _on_change(self, changed_by: Session | None) -> None:
+    def _on_permissions_changed(self, changed_by: Session | None) -> None:
         """Apply new permissions to the gate and clients. `by` is the client that changed them."""
         all_unrestricted = all(user.is_unrestricted for user in self._users.values())
         self._gate.set_check(CheckStep.RIGHTS, None if all_unrestricted else self.authorize)
         for session in list(self._clients.sessions.values()):
-            user = session.account
+            user = session.acl_user
             if (
-                user not in (self.node, self.peer_node_user)
+                user not in (self.internal_user, self.peer_node_user)
                 and self._users.get(user.name) is not user
             ):
                 # Revoke all permissions now, because the runtime only closes the connection later.
-                session.account, session.authenticated = self.default, False
+                session.acl_user, session.authenticated = self.default_user, False
                 session.close(after_reply=session is changed_by)
-            elif not all(each.is_allowed(user) for each in session.features.values()):
+            elif not all(each.is_allowed_for_user(user) for each in session.features.values()):
                 session.close(after_reply=session is changed_by)
-            session.reclassify()
+            session.reevaluate_gating()
 
     # --- configuration and aclfile ----------------------------------------------------------------
 
     def disable_default_user(self) -> None:
         """Reject all logins until the `aclfile` has been read."""
         allows_all_channels = self._allows_all_channels_by_default
-        self.default.copy_rules_from(
-            self.default.changed([b"off"], all_channels_by_default=allows_all_channels)
+        self.default_user.copy_rules_from(
+            self.default_user.copy_with_rules([b"off"], all_channels_by_default=allows_all_channels)
         )
 
     def load_user_lines(self, lines: Iterable[Sequence[str]]) -> str | None:
@@ -284,7 +286,7 @@ class Accounts:
             seen.add(name)
             try:
                 rules = merge_selector_args(rule_args)
-                user = User(name, all_channels_by_default=allows_all_channels).changed(
+                user = User(name, all_channels_by_default=allows_all_channels).copy_with_rules(
                     rules, all_channels_by_default=allows_all_channels
                 )
             except UnmatchedParenthesisError:
@@ -292,7 +294,7 @@ class Accounts:
             except BadRuleError as failure:
                 return f"Error in user declaration '{shown}': {failure.cause.text}"
             if name == DEFAULT_USER_NAME:
-                self.default.copy_rules_from(user)
+                self.default_user.copy_rules_from(user)
             else:
                 self._users[name] = user
             if not user.is_enabled:
@@ -300,8 +302,8 @@ class Accounts:
                     f"The user '{shown}' is disabled (there is no 'on' modifier in the user "
                     "description). Make sure this is not a configuration error."
                 )
-        self._apply_requirepass_file(self.default)
-        self._on_change(None)
+        self._apply_requirepass_file(self.default_user)
+        self._on_permissions_changed(None)
         return None
 
     def _apply_requirepass_file(self, default: User) -> None:
@@ -309,24 +311,26 @@ class Accounts:
         if path := self._context.config.requirepass_file:
             rules = [b"resetpass", PASSWORD_FILE_PREFIX + encode_lossless(path)]
             default.copy_rules_from(
-                default.changed(rules, all_channels_by_default=self._allows_all_channels_by_default)
+                default.copy_with_rules(
+                    rules, all_channels_by_default=self._allows_all_channels_by_default
+                )
             )
 
     def load_password_files(self) -> None:
         """Read the password files of all users. This may raise UserFileError."""
-        self.file_passwords = self._read_password_files(self._users.values())
+        self.password_hashes_by_file = self._read_password_files(self._users.values())
 
     def _read_password_files(self, users: Iterable[User]) -> dict[bytes, PasswordHashes]:
         paths = dict.fromkeys(path for user in users for path in user.password_files)
-        return {path: read_password_hashes(path, self.read_file) for path in paths}
+        return {path: read_password_hashes(path, self.read_password_file) for path in paths}
 
-    def use_file(self, file: AclFile) -> None:
+    def set_acl_file(self, file: AclFile) -> None:
         """Set the `aclfile`."""
-        self.file = file
+        self.acl_file = file
 
     def load_file(self, by: Session | None = None) -> None:
         """Reload all users from the `aclfile`. On UserFileError, the users are unchanged."""
-        file = self.file
+        file = self.acl_file
         assert file is not None
         path = encode_lossless(file.path)
         try:
@@ -345,15 +349,15 @@ class Accounts:
         reject a file that looks truncated: it would delete users, or lift the restrictions of the
         default user.
         """
-        assert self.file is not None
-        path = encode_lossless(self.file.path)
+        assert self.acl_file is not None
+        path = encode_lossless(self.acl_file.path)
         users = parse_users_untrusted(
             text, path, all_channels_by_default=self._allows_all_channels_by_default
         )
         is_empty, has_default = not users, DEFAULT_USER_NAME in users
         default = users.setdefault(DEFAULT_USER_NAME, make_default_user())
         self._apply_requirepass_file(default)
-        would_reset_default = not has_default and default.describe() != self.default.describe()
+        would_reset_default = not has_default and default.describe() != self.default_user.describe()
         if not is_requested and (is_empty or would_reset_default):
             raise UserFileError(
                 b"'%b' doesn't define %b. If that is intended, run ACL LOAD."
@@ -363,7 +367,7 @@ class Accounts:
 
     def replace_users(self, parsed: ParsedAclFile, changed_by: Session | None) -> None:
         """Replace all users with those of the `aclfile`. `by` is the client that asked for it."""
-        self.file_text, self.file_passwords = parsed.text, parsed.passwords
+        self.acl_file_text, self.password_hashes_by_file = parsed.text, parsed.passwords
         loaded = dict(parsed.users)
         for name, user in loaded.items():
             # Clients of users that still exist stay connected, with the new permissions.
@@ -372,21 +376,21 @@ class Accounts:
                 known.copy_rules_from(user)
                 loaded[name] = known
         self._users = loaded
-        self._on_change(changed_by)
+        self._on_permissions_changed(changed_by)
 
     def save_file(self) -> None:
         """Write all users to the `aclfile`. This may raise OSError."""
-        assert self.file is not None
-        text = format_users(self.in_order())
-        self.file.replace(text)
-        self.file_text = text
+        assert self.acl_file is not None
+        text = format_users(self.sorted_users())
+        self.acl_file.replace(text)
+        self.acl_file_text = text
 
     # --- permission checks ------------------------------------------------------------------------
 
     def authorize(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Raise CommandError if the client isn't permitted to run a request."""
-        user = session.account
-        if user.is_unrestricted or command.full_name in user.unchecked:
+        user = session.acl_user
+        if user.is_unrestricted or command.full_name in user.always_allowed_commands:
             return
         denial = user.maybe_denial(command, args, session.db.index)
         if denial is not None and session.queue:
@@ -399,14 +403,14 @@ class Accounts:
 
     def authorize_queued(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Recheck the permissions for a queued request during EXEC."""
-        denial = session.account.maybe_denial(command, args, session.db.index)
+        denial = session.acl_user.maybe_denial(command, args, session.db.index)
         if denial is not None:
             self._log_denial(session, command, args, denial, context=b"multi")
             raise CommandError(_ACL_CHANGED_BEFORE_EXEC + _EXEC_DENIAL_MESSAGES[denial.reason])
 
     def authorize_in_script(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Check the permissions for a command called by this client's script."""
-        user = session.account
+        user = session.acl_user
         denial = user.maybe_denial(command, args, session.db.index)
         if denial is not None:
             self._log_denial(session, command, args, denial, context=b"lua")
@@ -427,8 +431,8 @@ class Accounts:
         *,
         context: bytes,
     ) -> None:
-        subject = args[denial.position] if denial.position else command.full_name.encode()
-        self._add_log_entry(session, denial.reason, subject, session.account.name, context=context)
+        subject = args[denial.arg_index] if denial.arg_index else command.full_name.encode()
+        self._add_log_entry(session, denial.reason, subject, session.acl_user.name, context=context)
 
     def _add_log_entry(
         self, session: Session, reason: DenialReason, subject: bytes, user: bytes, *, context: bytes

@@ -10,7 +10,7 @@ from functools import lru_cache
 from attrs import frozen
 
 from ..registry import ACL_CATEGORIES, CommandSpec, declared_commands, walk_specs
-from .access import CHANNEL_TRAITS, KeyAccess, fixed_access_by_command, uses_selected_database
+from .access import CHANNEL_TRAITS, KeyAccess, uniform_key_access_by_command, uses_selected_database
 
 
 @frozen(eq=False)
@@ -18,29 +18,29 @@ class CommandCatalog:
     """An index of all commands by full name (`get`, `config|set`)."""
 
     #: Name -> the command itself and its subcommands.
-    with_subcommands: dict[str, frozenset[str]]
+    names_including_subcommands: dict[str, frozenset[str]]
     #: Commands with subcommands.
-    containers: frozenset[str]
+    container_commands: frozenset[str]
     #: Category -> the commands that a rule includes, with all their subcommands.
     categories: dict[str, frozenset[str]]
     #: Category -> the commands that ACL CAT lists.
     acl_cat_listing: dict[str, tuple[str, ...]]
     names: frozenset[str]
     #: Commands that can have keys as arguments.
-    with_keys: frozenset[str]
+    commands_with_keys: frozenset[str]
     #: Commands that can have channels as arguments.
-    with_channels: frozenset[str]
+    commands_with_channels: frozenset[str]
     #: Commands that use the selected database.
-    with_selected_database: frozenset[str]
+    commands_using_selected_db: frozenset[str]
     #: Commands that use a database, whether selected or named.
-    with_databases: frozenset[str]
+    commands_using_any_db: frozenset[str]
     #: The access that a command requires, if it's the same for all of its keys.
     uniform_key_access: dict[str, KeyAccess]
 
     def maybe_command(self, name: str) -> str | None:
         """Look up a command case-insensitively, and return its full name or None."""
         lowered = name.lower()
-        return lowered if lowered in self.with_subcommands else None
+        return lowered if lowered in self.names_including_subcommands else None
 
 
 def make_catalog(specs: Sequence[CommandSpec]) -> CommandCatalog:
@@ -54,25 +54,28 @@ def make_catalog(specs: Sequence[CommandSpec]) -> CommandCatalog:
         families[spec.full_name] = children | {spec.full_name}
         if children:
             containers.add(spec.full_name)
-        if spec.keys:
+        if spec.key_specs:
             with_keys.add(spec.full_name)
         for category in spec.categories:
             acl_cat_listing[category].append(spec.full_name)
     selected = frozenset(spec.full_name for spec in specs if uses_selected_database(spec))
     return CommandCatalog(
-        with_subcommands=families,
-        containers=frozenset(containers),
+        names_including_subcommands=families,
+        container_commands=frozenset(containers),
         categories={
             category: frozenset().union(*(families[name] for name in names))
             for category, names in acl_cat_listing.items()
         },
         acl_cat_listing={category: tuple(names) for category, names in acl_cat_listing.items()},
         names=frozenset(families),
-        with_keys=frozenset(with_keys),
-        with_channels=frozenset(spec.full_name for spec in specs if spec.traits & CHANNEL_TRAITS),
-        with_selected_database=selected,
-        with_databases=selected | {spec.full_name for spec in specs if spec.databases is not None},
-        uniform_key_access=fixed_access_by_command(specs),
+        commands_with_keys=frozenset(with_keys),
+        commands_with_channels=frozenset(
+            spec.full_name for spec in specs if spec.traits & CHANNEL_TRAITS
+        ),
+        commands_using_selected_db=selected,
+        commands_using_any_db=selected
+        | {spec.full_name for spec in specs if spec.db_arg_positions is not None},
+        uniform_key_access=uniform_key_access_by_command(specs),
     )
 
 

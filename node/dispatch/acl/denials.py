@@ -15,14 +15,14 @@ class DenialReason(IntEnum):
     CHANNEL = 4
 
     @property
-    def word(self) -> bytes:
+    def acl_log_name(self) -> bytes:
         """The name shown in ACL LOG."""
         return self.name.lower().encode()
 
 
 @frozen
 class Denial:
-    """A denied request. `position` is the index of the offending argument, or 0 if none."""
+    """A denied request. `arg_index` is the index of the offending argument, or 0 if none."""
 
     reason: DenialReason
-    position: int = 0
+    arg_index: int = 0

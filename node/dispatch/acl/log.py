@@ -13,7 +13,7 @@ from attrs import define
 from .denials import DenialReason
 
 GROUPING_WINDOW_MS: Final = 60_000
-_MAX_ENTRIES_SEARCHED: Final = 10
+_GROUPING_SEARCH_ENTRIES_MAX: Final = 10
 
 
 @define(eq=False)
@@ -25,7 +25,7 @@ class LogEntry:
     #: `toplevel`, `multi` or `lua`.
     context: bytes
     #: The command, key or channel that was denied, or "AUTH".
-    subject: bytes
+    denied_object: bytes
     user: bytes
     created_ms: int
     updated_ms: int
@@ -39,7 +39,7 @@ class LogEntry:
             self.reason is other.reason
             and self.context == other.context
             and abs(self.updated_ms - other.updated_ms) <= GROUPING_WINDOW_MS
-            and self.subject == other.subject
+            and self.denied_object == other.denied_object
             and self.user == other.user
         )
 
@@ -50,7 +50,7 @@ class AclLog:
     def __init__(self) -> None:
         self._entries: list[LogEntry] = []
         self._next_id = 0
-        self.totals = dict.fromkeys(DenialReason, 0)
+        self.denial_counts = dict.fromkeys(DenialReason, 0)
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -74,10 +74,10 @@ class AclLog:
         max_length: int,
     ) -> None:
         """Record a denial."""
-        self.totals[reason] += 1
+        self.denial_counts[reason] += 1
         entry = LogEntry(self._next_id, reason, context, subject, user, now_ms, now_ms, client)
         entries = self._entries
-        for index, earlier in enumerate(entries[:_MAX_ENTRIES_SEARCHED]):
+        for index, earlier in enumerate(entries[:_GROUPING_SEARCH_ENTRIES_MAX]):
             if earlier.is_similar_to(entry):
                 earlier.client, earlier.updated_ms = client, now_ms
                 earlier.count += 1

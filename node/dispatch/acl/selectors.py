@@ -23,14 +23,14 @@ _GLOB_SPECIAL_CHARS: Final = frozenset(rb"*?[\\")
 _KEY_RULE_PREFIXES: Final = {READ_WRITE: b"~", READ: b"%R~", WRITE: b"%W~"}
 _ACCESS_BY_LETTER: Final = {0x52: READ, 0x72: READ, 0x57: WRITE, 0x77: WRITE}
 _TILDE: Final = 0x7E
-_NUMBER: Final = re.compile(rb"\s*[+-]?[0-9]+")
+_DATABASE_NUMBER_PATTERN: Final = re.compile(rb"\s*[+-]?[0-9]+")
 #: Longer numbers are out of range, and `int` rejects very long strings.
 _DATABASE_MAX_DIGITS: Final = 20
 _DATABASE_ID_LIMIT: Final = 1 << 31
 
 
 #: Returns whether a key matches a pattern.
-Matcher = Callable[[bytes], bool]
+KeyMatcher = Callable[[bytes], bool]
 
 
 class RuleError(Exception):
@@ -41,7 +41,7 @@ class RuleError(Exception):
         self.text = text
 
 
-class UnknownNameError(RuleError):
+class UnknownCommandOrCategoryError(RuleError):
     """The rule names a command or a category that does not exist."""
 
     def __init__(self) -> None:
@@ -77,14 +77,14 @@ class Selector:
         #: not.
         self.allowed_first_args: dict[str, list[str]] = {}
         #: The command rules since the last `+@all` or `-@all`.
-        self.rules: list[str] = []
+        self.command_rules: list[str] = []
         self.has_all_keys = False
         self.key_patterns: dict[bytes, KeyAccess] = {}
         self.has_all_channels = has_all_channels
         self.channels: list[bytes] = []
         #: The permitted databases, or None if all are permitted.
         self.databases: frozenset[int] | None = None
-        self._key_matchers: dict[KeyAccess, list[Matcher]] = {}
+        self._key_matchers: dict[KeyAccess, list[KeyMatcher]] = {}
 
     def copy(self) -> "Selector":
         """Return an independent copy."""
@@ -95,7 +95,7 @@ class Selector:
         clone.allowed_first_args = {
             name: list(first_args) for name, first_args in self.allowed_first_args.items()
         }
-        clone.rules = list(self.rules)
+        clone.command_rules = list(self.command_rules)
         clone.has_all_keys = self.has_all_keys
         clone.key_patterns = dict(self.key_patterns)
         clone.channels = list(self.channels)
@@ -167,12 +167,12 @@ class Selector:
         self.allowed_commands = set(allowed)
         self.has_all_commands = self.allows_future_commands = has_all
         self.allowed_first_args.clear()
-        self.rules.clear()
+        self.command_rules.clear()
 
     def _apply_category_rule(self, category: str, *, allow: bool) -> None:
         names = commands.catalog().categories.get(category)
         if names is None:
-            raise UnknownNameError
+            raise UnknownCommandOrCategoryError
         self._record_rule(f"@{category}", allow=allow)
         self._set_commands_allowed(names, allow=allow)
 
@@ -182,12 +182,12 @@ class Selector:
         if bar and allow:
             container = catalog.maybe_command(parent)
             if container is None:
-                raise UnknownNameError
+                raise UnknownCommandOrCategoryError
             if "|" in container:
                 raise RuleError("Allowing first-arg of a subcommand is not supported")
             if not first_arg or has_whitespace_or_nul(first_arg.encode("latin-1")):
                 raise _syntax_error()
-            if container not in catalog.containers:
+            if container not in catalog.container_commands:
                 self._record_rule(name, allow=True)
                 first_args = self.allowed_first_args.setdefault(container, [])
                 if first_arg not in first_args:
@@ -195,9 +195,9 @@ class Selector:
                 return
         command = catalog.maybe_command(name)
         if command is None:
-            raise UnknownNameError
+            raise UnknownCommandOrCategoryError
         self._record_rule(command, allow=allow)
-        self._set_commands_allowed(catalog.with_subcommands[command], allow=allow)
+        self._set_commands_allowed(catalog.names_including_subcommands[command], allow=allow)
 
     def _set_commands_allowed(self, names: frozenset[str], *, allow: bool) -> None:
         if allow:
@@ -211,17 +211,19 @@ class Selector:
 
     def _record_rule(self, name: str, *, allow: bool) -> None:
         """Store a rule, replacing earlier rules for the same command and its subcommands."""
-        self.rules = [
-            rule for rule in self.rules if rule[1:] != name and not rule[1:].startswith(f"{name}|")
+        self.command_rules = [
+            rule
+            for rule in self.command_rules
+            if rule[1:] != name and not rule[1:].startswith(f"{name}|")
         ]
-        self.rules.append(("+" if allow else "-") + name)
+        self.command_rules.append(("+" if allow else "-") + name)
 
     # --- formatting rules -------------------------------------------------------------------------
 
     def describe_commands(self) -> bytes:
         """Format the command rules."""
         first = "+@all" if self.allows_future_commands else "-@all"
-        return " ".join([first, *self.rules]).encode("latin-1")
+        return " ".join([first, *self.command_rules]).encode("latin-1")
 
     def describe_keys(self) -> bytes:
         """Format the key rules."""
@@ -273,10 +275,10 @@ class Selector:
         catalog = commands.catalog()
         names = frozenset(self.allowed_commands)
         if not self.has_all_keys:
-            names -= catalog.with_keys
+            names -= catalog.commands_with_keys
         if self.databases is not None:
-            names -= catalog.with_databases
-        return names if self.has_all_channels else names - catalog.with_channels
+            names -= catalog.commands_using_any_db
+        return names if self.has_all_channels else names - catalog.commands_with_channels
 
     def allows_database(self, number: int) -> bool:
         """Return whether access to a database is allowed."""
@@ -292,7 +294,7 @@ class Selector:
                 return True
         return False
 
-    def _matchers_for(self, access: KeyAccess) -> list[Matcher]:
+    def _matchers_for(self, access: KeyAccess) -> list[KeyMatcher]:
         matchers = self._key_matchers.get(access)
         if matchers is None:
             matchers = self._key_matchers[access] = [
@@ -341,15 +343,15 @@ class Selector:
         databases = self.databases
         if databases is None:
             return None
-        if command.spec.databases is not None:
-            for position in command.spec.databases(args):
+        if command.spec.db_arg_positions is not None:
+            for position in command.spec.db_arg_positions(args):
                 # Position 0 means all databases. The command itself reports invalid numbers.
                 number = parse_integer(args[position]) if position else None
                 if not position or (number is not None and number not in databases):
                     return Denial(DenialReason.DATABASE, position)
         if (
             selected_db not in databases
-            and command.full_name in commands.catalog().with_selected_database
+            and command.full_name in commands.catalog().commands_using_selected_db
         ):
             return Denial(DenialReason.DATABASE)
         return None
@@ -393,7 +395,7 @@ def parse_selector(rules: bytes, *, has_all_channels: bool) -> Selector:
 
 def _parse_database_number(text: bytes) -> int:
     """Parse a database number in a `db=` rule."""
-    if _NUMBER.fullmatch(text) is None:
+    if _DATABASE_NUMBER_PATTERN.fullmatch(text) is None:
         raise _syntax_error()
     if len(text) > _DATABASE_MAX_DIGITS or not 0 <= int(text) < _DATABASE_ID_LIMIT:
         raise RuleError("The provided database ID is out of range")

@@ -7,7 +7,7 @@ an operator can fix them in one go. Error messages never contain secrets.
 from collections.abc import Callable, Iterable
 
 from ...config.syntax import encode_lossless, parse_password_file, without_byte_order_mark
-from .selectors import RuleError, UnknownNameError, has_whitespace_or_nul
+from .selectors import RuleError, UnknownCommandOrCategoryError, has_whitespace_or_nul
 from .users import UnmatchedParenthesisError, User, hash_password, merge_selector_args
 
 _WHITESPACE = b" \t\r\n"
@@ -98,7 +98,7 @@ def _parse_user_line(
     for rule in rules:
         try:
             user.apply_rule(rule.strip(b"\t\r\n"))
-        except UnknownNameError as failure:
+        except UnknownCommandOrCategoryError as failure:
             errors.append(
                 b"%b: Error in applying operation '%b': %b. "
                 % (location, rule, failure.text.encode())
@@ -109,5 +109,5 @@ def _parse_user_line(
             if not has_syntax_error:
                 errors.append(b"%b: %b. " % (location, failure.text.encode()))
             has_syntax_error = True
-    user.settle()
+    user.precompute_permissions()
     return errors

@@ -3,8 +3,8 @@
 * Passwords are stored as hex SHA-256 digests and compared in constant time.
 * A `password-file=` rule only stores the path. `Accounts` holds the hashes of the file's passwords,
   so they are never listed or saved.
-* Updates are atomic: `changed` applies rules to a copy of the user, and `copy_rules_from` then
-  updates the existing object in place, so that no client keeps the old permissions.
+* Updates are atomic: `copy_with_rules` applies rules to a copy of the user, and `copy_rules_from`
+  then updates the existing object in place, so that no client keeps the old permissions.
 """
 
 from collections.abc import Iterable, Sequence
@@ -13,7 +13,7 @@ from hashlib import sha256
 from hmac import compare_digest
 from typing import Final
 
-from ...config.syntax import decode_lossless, is_plain_path
+from ...config.syntax import decode_lossless, is_path_safe_unquoted
 from ..registry import Command
 from .access import READ, READ_WRITE
 from .denials import Denial, DenialReason
@@ -21,9 +21,9 @@ from .selectors import RuleError, Selector, parse_selector
 
 DEFAULT_USER_NAME: Final = b"default"
 PASSWORD_FILE_PREFIX: Final = b"password-file="
-_HASH_LENGTH: Final = 64
+_PASSWORD_HASH_LENGTH: Final = 64
 _HEX_DIGITS: Final = frozenset(b"0123456789abcdef")
-_DUMMY_HASH: Final = "0" * _HASH_LENGTH
+_DUMMY_HASH: Final = "0" * _PASSWORD_HASH_LENGTH
 
 
 class UserFlag(Flag):
@@ -36,7 +36,7 @@ class UserFlag(Flag):
     SANITIZE_PAYLOAD = auto()
 
     @property
-    def word(self) -> bytes:
+    def rule_name(self) -> bytes:
         """The rule that sets the flag."""
         return (self.name or "").lower().replace("_", "-").encode()
 
@@ -58,7 +58,7 @@ class UnmatchedParenthesisError(Exception):
 
     def __init__(self, first_arg: bytes) -> None:
         super().__init__(first_arg)
-        self.word = first_arg
+        self.first_arg = first_arg
 
 
 class BadRuleError(Exception):
@@ -99,19 +99,19 @@ class User:
 
     __slots__ = (
         "_all_channels_by_default",
+        "always_allowed_commands",
         "flags",
         "is_unrestricted",
         "name",
         "password_files",
-        "passwords",
+        "password_hashes",
         "selectors",
-        "unchecked",
     )
 
     def __init__(self, name: bytes, *, all_channels_by_default: bool) -> None:
         self.name = name
         self.flags = UserFlag.OFF | UserFlag.SANITIZE_PAYLOAD
-        self.passwords: list[str] = []
+        self.password_hashes: list[str] = []
         self.password_files: list[bytes] = []
         #: The first item is the root selector, which holds the rules outside of parentheses.
         self.selectors = [Selector(has_all_channels=all_channels_by_default)]
@@ -120,8 +120,8 @@ class User:
         #: Whether the user's requests need no checks.
         self.is_unrestricted = False
         #: Commands that are allowed regardless of their arguments.
-        self.unchecked: frozenset[str] = frozenset()
-        self.settle()
+        self.always_allowed_commands: frozenset[str] = frozenset()
+        self.precompute_permissions()
 
     def copy(self, *, all_channels_by_default: bool) -> "User":
         """Return an independent copy."""
@@ -132,12 +132,12 @@ class User:
     def copy_rules_from(self, other: "User") -> None:
         """Replace this user's rules with a copy of another user's rules."""
         self.flags = other.flags
-        self.passwords = list(other.passwords)
+        self.password_hashes = list(other.password_hashes)
         self.password_files = list(other.password_files)
         self.selectors = [selector.copy() for selector in other.selectors]
-        self.settle()
+        self.precompute_permissions()
 
-    def changed(self, rules: Iterable[bytes], *, all_channels_by_default: bool) -> "User":
+    def copy_with_rules(self, rules: Iterable[bytes], *, all_channels_by_default: bool) -> "User":
         """Return a copy with additional rules applied, or raise BadRuleError."""
         clone = self.copy(all_channels_by_default=all_channels_by_default)
         for rule in rules:
@@ -145,7 +145,7 @@ class User:
                 clone.apply_rule(rule)
             except RuleError as failure:
                 raise BadRuleError(rule, failure) from None
-        clone.settle()
+        clone.precompute_permissions()
         return clone
 
     # --- rules -------------------------------------------------------------------------------
@@ -153,7 +153,7 @@ class User:
     def apply_rule(self, rule: bytes) -> None:
         """Apply a rule. If this raises RuleError, the user is unchanged.
 
-        Call `settle` after applying the last rule.
+        Call `precompute_permissions` after applying the last rule.
         """
         lowered = rule.lower()
         toggle = _FLAG_TOGGLE_RULES.get(lowered)
@@ -170,18 +170,18 @@ class User:
             self._clear_passwords()
         elif rule[:1] in (b">", b"#"):
             password = _password_hash_from_rule(rule)
-            if password not in self.passwords:
-                self.passwords.append(password)
+            if password not in self.password_hashes:
+                self.password_hashes.append(password)
             self.flags &= ~UserFlag.NOPASS
         elif lowered.startswith(PASSWORD_FILE_PREFIX):
             self._add_password_file(rule[len(PASSWORD_FILE_PREFIX) :])
         elif rule[:1] in (b"<", b"!"):
             password = _password_hash_from_rule(rule)
-            if password not in self.passwords:
+            if password not in self.password_hashes:
                 raise RuleError(
                     "The password you are trying to remove from the user does not exist"
                 )
-            self.passwords.remove(password)
+            self.password_hashes.remove(password)
         elif rule.startswith(b"(") and rule.endswith(b")"):
             self.selectors.append(
                 parse_selector(rule[1:-1], has_all_channels=self._all_channels_by_default)
@@ -196,20 +196,20 @@ class User:
             self.selectors[0].apply(rule)
 
     def _clear_passwords(self) -> None:
-        self.passwords.clear()
+        self.password_hashes.clear()
         self.password_files.clear()
 
     def _add_password_file(self, path: bytes) -> None:
-        if not (path and is_plain_path(decode_lossless(path))):
+        if not (path and is_path_safe_unquoted(decode_lossless(path))):
             raise RuleError("password-file needs a path without spaces or quotes")
         if path not in self.password_files:
             self.password_files.append(path)
         self.flags &= ~UserFlag.NOPASS
 
-    def settle(self) -> None:
+    def precompute_permissions(self) -> None:
         """Precompute the attributes that speed up permission checks."""
         self.is_unrestricted = any(selector.is_unrestricted for selector in self.selectors)
-        self.unchecked = frozenset().union(
+        self.always_allowed_commands = frozenset().union(
             *(selector.commands_allowed_with_any_args() for selector in self.selectors)
         )
 
@@ -220,8 +220,8 @@ class User:
         root, *others = (selector.describe() for selector in self.selectors)
         return b" ".join(
             [
-                *(flag.word for flag in UserFlag if flag in self.flags),
-                *(b"#" + password.encode() for password in self.passwords),
+                *(flag.rule_name for flag in UserFlag if flag in self.flags),
+                *(b"#" + password.encode() for password in self.password_hashes),
                 *(PASSWORD_FILE_PREFIX + path for path in self.password_files),
                 root,
                 *(b"(" + other + b")" for other in others),
@@ -253,7 +253,7 @@ class User:
         """
         given = hash_password(password)
         matches = False
-        for known in (*self.passwords, *file_hashes) or (_DUMMY_HASH,):
+        for known in (*self.password_hashes, *file_hashes) or (_DUMMY_HASH,):
             matches = compare_digest(known, given) or matches
         return self.is_enabled and (matches or self.needs_no_password)
 
@@ -261,14 +261,14 @@ class User:
         self, command: Command, args: Sequence[bytes], selected_db: int
     ) -> Denial | None:
         """Return why a request is denied in the selected database, or None if it's allowed."""
-        if command.full_name in self.unchecked:
+        if command.full_name in self.always_allowed_commands:
             return None
         worst = Denial(DenialReason.DATABASE)
         for selector in self.selectors:
             denial = selector.maybe_denial(command, args, selected_db)
             if denial is None:
                 return None
-            if (denial.reason, denial.position) > (worst.reason, worst.position):
+            if (denial.reason, denial.arg_index) > (worst.reason, worst.arg_index):
                 worst = denial
         return worst
 
@@ -288,7 +288,9 @@ class User:
             for selector in self.selectors
         )
 
-    def may_read_any_key(self, command: Command, args: Sequence[bytes], selected_db: int) -> bool:
+    def may_read_undeclared_keys(
+        self, command: Command, args: Sequence[bytes], selected_db: int
+    ) -> bool:
         """Return whether a request may also read keys that aren't among its arguments."""
         return any(
             selector.maybe_denial(command, args, selected_db) is None
@@ -302,7 +304,7 @@ def _password_hash_from_rule(rule: bytes) -> str:
     if rule[:1] in (b">", b"<"):
         return hash_password(rule[1:])
     given = rule[1:]
-    if len(given) != _HASH_LENGTH or not _HEX_DIGITS.issuperset(given):
+    if len(given) != _PASSWORD_HASH_LENGTH or not _HEX_DIGITS.issuperset(given):
         raise RuleError(
             "The password hash must be exactly 64 characters and contain only lowercase "
             "hexadecimal characters"
@@ -313,6 +315,6 @@ def _password_hash_from_rule(rule: bytes) -> str:
 def make_default_user() -> User:
     """Create the unconfigured default user, which has no password and all permissions."""
     rules = (b"+@all", b"~*", b"&*", b"on", b"nopass")
-    return User(DEFAULT_USER_NAME, all_channels_by_default=True).changed(
+    return User(DEFAULT_USER_NAME, all_channels_by_default=True).copy_with_rules(
         rules, all_channels_by_default=True
     )

@@ -13,7 +13,7 @@ from .payload import PayloadFooterError, decode_value_untrusted, encode_value, h
 from .reader import SnapshotReader
 from .sink import KeyspaceSink
 from .values_write import RdbDialect
-from .writer import RdbLayout, RdbMetadata, write_snapshot
+from .writer import RdbLayout, RdbMetadata, encode_snapshot_chunks
 
 __all__ = [
     "CorruptDataError",
@@ -29,8 +29,8 @@ __all__ = [
     "SnapshotReader",
     "SnapshotSink",
     "decode_value_untrusted",
+    "encode_snapshot_chunks",
     "encode_value",
     "has_portable_version",
     "has_rdb_signature",
-    "write_snapshot",
 ]

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Any, Final, TypeGuard
 
 from ...data.collection_limits import CollectionLimits
-from ...data.module_types import Part, Value
+from ...data.module_types import SavedPart, Value
 from ...values.numbers import format_double_shortest
 from .errors import CorruptDataError, IncompleteDataError
 from .lengths import (
@@ -19,33 +19,33 @@ from .lengths import (
     encode_length,
     encode_string,
 )
-from .modules import read_and_load
+from .modules import read_parts_and_build_value
 
 #: The name of the type in `modules/arrays`.
-ARRAY_TYPE: Final = "red-array"
+ARRAY_TYPE_NAME: Final = "red-array"
 #: Redis' element encodings. Redis chooses an encoding again when it loads a string.
 _TEXT, _INTEGER, _DOUBLE, _SHORT_TEXT = range(4)
-_CURSOR_MAX: Final = (1 << 64) - 1
-_COUNT_BATCH_SIZE: Final = 256
+_INSERT_INDEX_MAX: Final = (1 << 64) - 1
+_ELEMENTS_COUNTED_PER_YIELD: Final = 256
 
 
 def is_array(value: object) -> TypeGuard[Value]:
     """Return whether a value is an array."""
-    return isinstance(value, Value) and value.type_name() == ARRAY_TYPE
+    return isinstance(value, Value) and value.type_name() == ARRAY_TYPE_NAME
 
 
 def read_array(
     cursor: Cursor, type_number: int, limits: CollectionLimits
 ) -> IncrementalRead[Value]:
     """Read an array. The array type validates the indexes."""
-    return read_and_load(cursor, _read_parts, ARRAY_TYPE, 0)
+    return read_parts_and_build_value(cursor, _read_indexes_and_values, ARRAY_TYPE_NAME, 0)
 
 
-def _read_parts(cursor: Cursor) -> Iterator[Part | LongStringHeader | NeedInput]:
-    count, position = yield from cursor.read(_read_header)
+def _read_indexes_and_values(cursor: Cursor) -> Iterator[SavedPart | LongStringHeader | NeedInput]:
+    count, position = yield from cursor.parse_when_available(_read_header)
     yield position
     while count:
-        start = cursor.place
+        start = cursor.buffer_index
         try:
             index, element = cursor.read_length(), _read_element(cursor)
         except IncompleteDataError as failure:
@@ -66,7 +66,7 @@ def _read_header(cursor: Cursor) -> tuple[int, int]:
     if has_inserted > 1:
         raise CorruptDataError("array has an invalid cursor")
     # Redis stores the cursor minus one, with wraparound.
-    return count, cursor.read_length() + 1 & _CURSOR_MAX if has_inserted else 0
+    return count, cursor.read_length() + 1 & _INSERT_INDEX_MAX if has_inserted else 0
 
 
 def _read_element(cursor: Cursor) -> bytes | LongStringHeader:
@@ -74,7 +74,7 @@ def _read_element(cursor: Cursor) -> bytes | LongStringHeader:
     if kind in (_TEXT, _SHORT_TEXT):
         return cursor.read_string_or_header()
     if kind == _INTEGER:
-        return b"%d" % int.from_bytes(cursor.take(8), "little", signed=True)
+        return b"%d" % int.from_bytes(cursor.read_bytes(8), "little", signed=True)
     if kind != _DOUBLE:
         raise CorruptDataError(f"unknown kind {kind} of array element")
     text = format_double_shortest(cursor.read_double())
@@ -87,7 +87,7 @@ def encode_array_chunks(value: Value, compress: bool) -> Iterator[bytes]:
     # The element count comes first, so iterate twice rather than buffering the elements.
     count = 0
     for count, _ in enumerate(value.save()):
-        if not count % _COUNT_BATCH_SIZE:
+        if not count % _ELEMENTS_COUNTED_PER_YIELD:
             yield b""
     parts: Iterator[Any] = iter(value.save())
     cursor = next(parts)

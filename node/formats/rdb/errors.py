@@ -8,15 +8,15 @@ class CorruptSnapshotError(Exception):
         super().__init__(f"{reason} (at offset {offset})")
         self.offset = offset
         self.reason = reason
-        #: Whether `ReadOptions.skips_refused_values` would have avoided this error.
-        self.is_refused_value = is_refused_value
+        #: Whether `ReadOptions.skips_unsupported_values` would have avoided this error.
+        self.is_unsupported_module_value = is_refused_value
 
 
 class CorruptDataError(Exception):
     """Invalid data. The caller adds the offset and raises `CorruptSnapshotError`."""
 
 
-class RefusedValueError(CorruptDataError):
+class UnsupportedModuleValueError(CorruptDataError):
     """No extension accepts the value. It is well-formed, so a reader can skip it."""
 
     #: The offset of the value, if the reader has already moved past it.

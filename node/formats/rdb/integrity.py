@@ -8,16 +8,16 @@ from typing import Final
 
 from ...core import checksum
 from .errors import CorruptDataError, CorruptSnapshotError
-from .opcodes import CHECKSUM_BYTES, CHECKSUM_SINCE_VERSION, END, HEADER_BYTES, read_header
+from .opcodes import CHECKSUM_BYTES, CHECKSUM_SINCE_VERSION, EOF, HEADER_BYTES, parse_header_version
 
-_TAIL_BYTES: Final = 1 + CHECKSUM_BYTES
+_EOF_AND_CHECKSUM_BYTES: Final = 1 + CHECKSUM_BYTES
 
 
 class IntegrityCheck:
     """Checks a snapshot without decoding its values: call `feed` for each piece, then `finish`."""
 
     def __init__(self, *, check_checksum: bool) -> None:
-        self._checks_checksum = check_checksum
+        self._verifies_checksum = check_checksum
         self._head = b""
         #: The last bytes, because the checksum at the end doesn't cover itself.
         self._tail = b""
@@ -29,26 +29,26 @@ class IntegrityCheck:
             self._head += data[: HEADER_BYTES - len(self._head)]
         self._size_bytes += len(data)
         data = self._tail + data
-        stop = max(0, len(data) - _TAIL_BYTES)
-        if self._checks_checksum:
+        stop = max(0, len(data) - _EOF_AND_CHECKSUM_BYTES)
+        if self._verifies_checksum:
             self._checksum = checksum(data[:stop], self._checksum)
         self._tail = data[stop:]
 
     def finish(self) -> None:
         """Complete the check. Raise CorruptSnapshotError if the snapshot is invalid."""
         try:
-            version = read_header(self._head)
+            version = parse_header_version(self._head)
         except CorruptDataError as failure:
             raise CorruptSnapshotError(0, str(failure)) from None
         if version < CHECKSUM_SINCE_VERSION:
-            is_complete = self._tail[-1] == END
+            is_complete = self._tail[-1] == EOF
         else:
-            is_complete = len(self._tail) == _TAIL_BYTES and self._tail[0] == END
+            is_complete = len(self._tail) == _EOF_AND_CHECKSUM_BYTES and self._tail[0] == EOF
         if not is_complete:
             raise CorruptSnapshotError(self._size_bytes, "snapshot is truncated")
         written = int.from_bytes(self._tail[1:], "little")
         if (
-            self._checks_checksum
+            self._verifies_checksum
             and version >= CHECKSUM_SINCE_VERSION
             and written not in (0, checksum(self._tail[:1], self._checksum))
         ):

@@ -9,7 +9,7 @@ them while clients are modifying the data.
 from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from typing import Protocol
 
-from ...core.store.saving import Item, Texts
+from ...core.store.saving import LongStringEncoder, SnapshotItem
 from ...data.database import Database
 from ...data.keyspace import Keyspace
 
@@ -18,33 +18,36 @@ class SnapshotLayout(Protocol):
     """Encodes the parts of one file."""
 
     #: How the core encodes strings; None if `encode_key_chunks` does that.
-    texts: Texts | None
+    string_encoding: LongStringEncoder | None
 
-    def needs_value_scan(self, database: Database) -> bool:
+    def version_depends_on_values(self, database: Database) -> bool:
         """Return whether the signature depends on the values in a database."""
 
-    def inspect_value(self, value: object) -> None:
-        """Inspect a value before `signature` is called."""
+    def raise_version_for_value(self, value: object) -> None:
+        """Inspect a value before `encode_signature` is called."""
 
-    def signature(self) -> bytes:
+    def encode_signature(self) -> bytes:
         """Return the first bytes of the file."""
 
-    def head(self, databases: Sequence[Database]) -> bytes:
+    def encode_metadata_and_functions(self, databases: Sequence[Database]) -> bytes:
         """Encode everything other than keys."""
 
-    def select(self, index: int) -> bytes:
+    def encode_select_db(self, index: int) -> bytes:
         """Encode the selection of a database. A database may be selected many times."""
 
-    def sizes(self, keys: int, volatile_keys: int) -> bytes:
+    def encode_size_hint(self, keys: int, volatile_keys: int) -> bytes:
         """Encode a size hint for the selected database."""
 
-    def encode_key_chunks(self, database: Database, item: Item) -> Iterable[bytes]:
+    def encode_key_chunks(self, database: Database, item: SnapshotItem) -> Iterable[bytes]:
         """Encode one key. Only the value is read lazily, as the pieces are consumed."""
 
-    def record_written(self, chunk: bytes) -> None:
-        """Record written data. Called in file order with everything that precedes `end`."""
+    def update_checksum(self, chunk: bytes) -> None:
+        """Record written data.
 
-    def end(self) -> bytes:
+        Called in file order with everything that precedes `encode_trailer`.
+        """
+
+    def encode_trailer(self) -> bytes:
         """Return the last bytes of the file."""
 
 
@@ -58,19 +61,19 @@ def encode_dataset(
     """Yield a file in pieces of about `piece_bytes`. `slots` and `keys` restrict its keys."""
     parts: list[bytes] = []
     size = 0
-    for part in _encode_parts(keyspace, layout, slots, piece_bytes, keys):
+    for part in _encode_dataset_chunks(keyspace, layout, slots, piece_bytes, keys):
         parts.append(part)
         size += len(part)
         if size >= piece_bytes:
             chunk, parts, size = b"".join(parts), [], 0
-            layout.record_written(chunk)
+            layout.update_checksum(chunk)
             yield chunk
     chunk = b"".join(parts)
-    layout.record_written(chunk)
-    yield chunk + layout.end()
+    layout.update_checksum(chunk)
+    yield chunk + layout.encode_trailer()
 
 
-def _encode_parts(
+def _encode_dataset_chunks(
     keyspace: Keyspace,
     layout: SnapshotLayout,
     slots: Collection[int] | None,
@@ -79,7 +82,7 @@ def _encode_parts(
 ) -> Iterator[bytes]:
     chosen = [
         (database, slot_numbers)
-        for database in (*keyspace.existing_databases(), *keyspace.staged_databases)
+        for database in (*keyspace.existing_databases(), *keyspace.import_staging_databases)
         if (
             slot_numbers := [
                 slot for slot in database.non_empty_slots() if slots is None or slot in slots
@@ -87,26 +90,28 @@ def _encode_parts(
         )
     ]
     for database, slot_numbers in chosen:
-        for slot in slot_numbers if layout.needs_value_scan(database) else ():
+        for slot in slot_numbers if layout.version_depends_on_values(database) else ():
             for _, value, _ in database.items_of_slot(slot):
-                layout.inspect_value(value)
-    yield layout.signature()
-    yield layout.head(keyspace.existing_databases() if slots is None else ())
+                layout.raise_version_for_value(value)
+    yield layout.encode_signature()
+    yield layout.encode_metadata_and_functions(
+        keyspace.existing_databases() if slots is None else ()
+    )
     for database, slot_numbers in chosen:
-        yield layout.select(database.index)
+        yield layout.encode_select_db(database.index)
         if keys is not None:
             for item in (item for slot in slot_numbers for item in database.items_of_slot(slot)):
                 if item[0] in keys:
                     yield from layout.encode_key_chunks(database, item)
             continue
-        yield layout.sizes(
-            sum(map(database.keys_in_slot, slot_numbers)), database.volatile_key_count
+        yield layout.encode_size_hint(
+            sum(map(database.count_keys_in_slot, slot_numbers)), database.volatile_key_count
         )
         for slot in slot_numbers:
             start: int | None = None
             while start != 0:
                 strings, _, others, start = database.save_keys(
-                    slot, start or 0, layout.texts, chunk_bytes, False
+                    slot, start or 0, layout.string_encoding, chunk_bytes, False
                 )
                 yield strings
                 for item in others:

@@ -16,12 +16,12 @@ from struct import Struct
 from typing import Final, NamedTuple, TypeVar
 
 from ...core import decode_rdb_strings, lzf_compress
-from ...core.store.saving import Texts
+from ...core.store.saving import LongStringEncoder
 from ...values.chunks import CHUNK_BYTES, ChunkQueue, chunks_of
 from ...values.numbers import parse_integer
 from .errors import CorruptDataError, IncompleteDataError
 from .lzf import MIN_COMPRESSIBLE_BYTES, Decompressor, decompress_untrusted, maybe_compress
-from .opcodes import COMPRESSED, INTEGER_8, INTEGER_16, INTEGER_32, LENGTH_32, LENGTH_64
+from .opcodes import INTEGER_8, INTEGER_16, INTEGER_32, LENGTH_32, LENGTH_64, LZF_STRING_MARKER
 
 _BIG_ENDIAN_32: Final = Struct(">I")
 _BIG_ENDIAN_64: Final = Struct(">Q")
@@ -53,9 +53,9 @@ class NeedInput(NamedTuple):
     """A request for more input. Both numbers are offsets in the entire input."""
 
     #: Reading can continue once the input reaches this offset.
-    enough: int
+    resume_offset: int
     #: If the input ends before this offset, it is corrupt.
-    end: int
+    required_end_offset: int
 
 
 class LongStringHeader(NamedTuple):
@@ -72,67 +72,77 @@ IncrementalRead = Generator[NeedInput, None, T]
 class Cursor:
     """A read position in a buffer, which may contain only a part of the input."""
 
-    __slots__ = ("_recorded", "_recorded_from", "data", "end", "offset", "place")
+    __slots__ = (
+        "_recorded_chunks",
+        "_recording_start_index",
+        "buffer_index",
+        "buffer_start_offset",
+        "data",
+        "end",
+    )
 
     def __init__(self, data: bytes, place: int = 0, end: int | None = None) -> None:
         self.data = data
-        self.place = place
+        self.buffer_index = place
         self.end = len(data) if end is None else end
         #: The offset of `data` in the entire input.
-        self.offset = 0
+        self.buffer_start_offset = 0
         #: While recording: where the recording continues in `data`, and the input before that.
-        self._recorded_from: int | None = None
-        self._recorded: ChunkQueue | None = None
+        self._recording_start_index: int | None = None
+        self._recorded_chunks: ChunkQueue | None = None
 
     @property
     def position(self) -> int:
         """The offset of the next byte in the entire input."""
-        return self.offset + self.place
+        return self.buffer_start_offset + self.buffer_index
 
     def refill(self, chunks: list[bytes]) -> None:
         """Drop the input that has been read, and append more."""
-        if self._recorded_from is not None:
-            self._recorded = self._recorded or ChunkQueue()
-            self._recorded.append(self.data[self._recorded_from : self.place])
-            self._recorded_from = 0
-        rest = self.data[self.place : self.end]
+        if self._recording_start_index is not None:
+            self._recorded_chunks = self._recorded_chunks or ChunkQueue()
+            self._recorded_chunks.append(self.data[self._recording_start_index : self.buffer_index])
+            self._recording_start_index = 0
+        rest = self.data[self.buffer_index : self.end]
         self.data = b"".join([rest, *chunks] if rest else chunks)
-        self.offset, self.place, self.end = self.position, 0, len(self.data)
+        self.buffer_start_offset, self.buffer_index, self.end = self.position, 0, len(self.data)
 
     def start_recording(self) -> None:
         """Keep all input from here on, so that it can be read again."""
-        self._recorded_from = self.place
+        self._recording_start_index = self.buffer_index
 
     def stop_recording(self) -> Iterator[bytes]:
         """Return the input that was read since `start_recording`, in chunks."""
-        assert self._recorded_from is not None
-        earlier, latest = self._recorded, chunks_of(self.data, self._recorded_from, self.place)
-        self._recorded = self._recorded_from = None
+        assert self._recording_start_index is not None
+        earlier, latest = (
+            self._recorded_chunks,
+            chunks_of(self.data, self._recording_start_index, self.buffer_index),
+        )
+        self._recorded_chunks = self._recording_start_index = None
         return latest if earlier is None else chain(earlier.drain(), latest)
 
-    def take(self, count: int) -> bytes:
+    def read_bytes(self, count: int) -> bytes:
         """Read the next `count` bytes."""
-        index = self.place
+        index = self.buffer_index
         stop = index + count
         if stop > self.end:
             raise IncompleteDataError(stop)
-        self.place = stop
+        self.buffer_index = stop
         return self.data[index:stop]
 
     def skip(self, count: int) -> int:
         """Skip `count` bytes and return their start position."""
-        index = self.place
+        index = self.buffer_index
         stop = index + count
         if stop > self.end:
             raise IncompleteDataError(stop)
-        self.place = stop
+        self.buffer_index = stop
         return index
 
     def read_byte(self) -> int:
-        index = self.place
+        index = self.buffer_index
         if index >= self.end:
             raise IncompleteDataError(index + 1)
-        self.place = index + 1
+        self.buffer_index = index + 1
         return self.data[index]
 
     def read_length(self) -> int:
@@ -148,18 +158,18 @@ class Cursor:
             return int(_BIG_ENDIAN_64.unpack_from(self.data, self.skip(8))[0])
         raise CorruptDataError(f"invalid length encoding 0x{first:02x}")
 
-    def string(self) -> bytes:
+    def read_string(self) -> bytes:
         """Read a plain, compressed or integer-encoded string."""
         first = self.read_byte()
         if first < 0x40:
-            return self.take(first)
+            return self.read_bytes(first)
         if first >= INTEGER_8:
             return self._read_encoded_string(first)
-        self.place -= 1
+        self.buffer_index -= 1
         size = self.read_length()
         if size > MAX_STRING_BYTES:
             raise CorruptDataError(f"string of {size} bytes")
-        return self.take(size)
+        return self.read_bytes(size)
 
     def _read_encoded_string(self, first: int) -> bytes:
         if first == INTEGER_8:
@@ -168,12 +178,12 @@ class Cursor:
             return b"%d" % int(_SIGNED_16.unpack_from(self.data, self.skip(2))[0])
         if first == INTEGER_32:
             return b"%d" % int(_SIGNED_32.unpack_from(self.data, self.skip(4))[0])
-        if first != COMPRESSED:
+        if first != LZF_STRING_MARKER:
             raise CorruptDataError(f"unknown encoding 0x{first:02x} of a string")
-        size, compressed_size = self._compressed_sizes()
-        return decompress_untrusted(self.take(compressed_size), size)
+        size, compressed_size = self._read_compressed_sizes()
+        return decompress_untrusted(self.read_bytes(compressed_size), size)
 
-    def _compressed_sizes(self) -> tuple[int, int]:
+    def _read_compressed_sizes(self) -> tuple[int, int]:
         compressed_size = self.read_length()
         size = self.read_length()
         if compressed_size > MAX_STRING_BYTES or size > MAX_STRING_BYTES:
@@ -184,17 +194,17 @@ class Cursor:
         """Read a short string, or the header of a long one, which `read_string_chunks` must read
         next.
         """
-        start, first = self.place, self.read_byte()
-        if first == COMPRESSED:
-            size, compressed_size = self._compressed_sizes()
+        start, first = self.buffer_index, self.read_byte()
+        if first == LZF_STRING_MARKER:
+            size, compressed_size = self._read_compressed_sizes()
             if size > MAX_UNCHUNKED_STRING_BYTES:
                 return LongStringHeader(size, compressed_size)
         elif first in (LENGTH_32, LENGTH_64):
-            self.place = start
+            self.buffer_index = start
             if MAX_UNCHUNKED_STRING_BYTES < (size := self.read_length()) <= MAX_STRING_BYTES:
                 return LongStringHeader(size, None)
-        self.place = start
-        return self.string()
+        self.buffer_index = start
+        return self.read_string()
 
     def read_double(self) -> float:
         """Read an 8-byte double."""
@@ -209,19 +219,22 @@ class Cursor:
 
     def read_stream_id(self) -> int:
         """Read a 16-byte big-endian stream ID."""
-        return int.from_bytes(self.take(_STREAM_ID_BYTES))
+        return int.from_bytes(self.read_bytes(_STREAM_ID_BYTES))
 
     # --- incremental reading ----------------------------------------------------------------------
 
     def rewind_and_request_input(self, failure: IncompleteDataError, start: int) -> NeedInput:
         """Go back to `start`, and return a request for the missing input."""
-        self.place = start
-        return NeedInput(self.offset + failure.needed_bytes, self.offset + failure.needed_bytes)
+        self.buffer_index = start
+        return NeedInput(
+            self.buffer_start_offset + failure.needed_bytes,
+            self.buffer_start_offset + failure.needed_bytes,
+        )
 
-    def read(self, parse: Callable[["Cursor"], T]) -> IncrementalRead[T]:
+    def parse_when_available(self, parse: Callable[["Cursor"], T]) -> IncrementalRead[T]:
         """Call `parse` until it has enough input. It must not modify anything before that."""
         while True:
-            start = self.place
+            start = self.buffer_index
             try:
                 return parse(self)
             except IncompleteDataError as failure:
@@ -229,15 +242,15 @@ class Cursor:
             yield need
 
     def read_counted_items(self, parse: Callable[["Cursor"], object]) -> IncrementalRead[None]:
-        """Read a count, and then that many items in the same way as `read`."""
-        for _ in range((yield from self.read(Cursor.read_length))):
-            start = self.place
+        """Read a count, and then that many items in the same way as `parse_when_available`."""
+        for _ in range((yield from self.parse_when_available(Cursor.read_length))):
+            start = self.buffer_index
             try:
                 parse(self)
                 continue
             except IncompleteDataError:
-                self.place = start
-            yield from self.read(parse)
+                self.buffer_index = start
+            yield from self.parse_when_available(parse)
 
     def read_string_chunks(self, header: LongStringHeader) -> Iterator[bytes | NeedInput]:
         """Yield the contents of a long string, and a `NeedInput` whenever the input runs out."""
@@ -246,16 +259,16 @@ class Cursor:
         max_count = CHUNK_BYTES if decompressor is None else _COMPRESSED_CHUNK_BYTES
         end = self.position + (size if compressed_size is None else compressed_size)
         while count := min(max_count, end - self.position):
-            while self.place + count > self.end:
+            while self.buffer_index + count > self.end:
                 yield NeedInput(self.position + count, end)
-            chunk = self.take(count)
+            chunk = self.read_bytes(count)
             yield chunk if decompressor is None else decompressor.feed(chunk)
         if decompressor is not None:
             decompressor.finish()
 
-    def read_any_string(self) -> IncrementalRead[bytes]:
+    def read_string_of_any_length(self) -> IncrementalRead[bytes]:
         """Read a string of any length, without holding a long one in memory twice."""
-        found = yield from self.read(Cursor.read_string_or_header)
+        found = yield from self.parse_when_available(Cursor.read_string_or_header)
         if isinstance(found, bytes):
             return found
         text = BytesIO()
@@ -274,8 +287,10 @@ class Cursor:
         batch: list[bytes] = []
         while left:
             max_count = min(left, _STRINGS_PER_BATCH)
-            some, self.place = decode_rdb_strings(self.data, self.place, self.end, max_count)
-            batch += some or [(yield from self.read_any_string())]
+            some, self.buffer_index = decode_rdb_strings(
+                self.data, self.buffer_index, self.end, max_count
+            )
+            batch += some or [(yield from self.read_string_of_any_length())]
             left -= len(some) or 1
             if complete := len(batch) - len(batch) % width:
                 add(batch[:complete])
@@ -284,12 +299,12 @@ class Cursor:
 
 # --- writing -------------------------------------------------------------------------------------
 
-ONE_BYTE_LENGTHS: Final = tuple(bytes([size]) for size in range(64))
+ENCODED_ONE_BYTE_LENGTHS: Final = tuple(bytes([size]) for size in range(64))
 
 
 def encode_length(value: int) -> bytes:
     if value < 0x40:
-        return ONE_BYTE_LENGTHS[value]
+        return ENCODED_ONE_BYTE_LENGTHS[value]
     if value < 0x4000:
         return bytes((0x40 | value >> 8, value & 0xFF))
     if value < 1 << 32:
@@ -305,7 +320,7 @@ def encode_string(text: bytes | bytearray, compress: bool) -> bytes:
             number = parse_integer(bytes(text))
             if number is not None and -(1 << 31) <= number < 1 << 31:
                 return encode_small_integer(number)
-        return ONE_BYTE_LENGTHS[size] + text
+        return ENCODED_ONE_BYTE_LENGTHS[size] + text
     if compress and size >= MIN_COMPRESSIBLE_BYTES:
         packed = maybe_compress(bytes(text))
         if packed is not None:
@@ -335,7 +350,7 @@ def encode_string_chunks(text: bytes | bytearray, compress: bool) -> Iterator[by
 
 
 @cache
-def core_string_encoding(compress: bool) -> Texts:
+def string_encoding_params(compress: bool) -> LongStringEncoder:
     """Return the parameters with which the core encodes strings."""
     return MIN_COMPRESSIBLE_BYTES - 1 if compress else MAX_STRING_BYTES, partial(
         encode_string, compress=compress

@@ -22,7 +22,7 @@ def encode_listpack_elements(texts: list[bytes]) -> list[bytes]:
     return encode_elements(texts) or list(map(encode_element, texts))
 
 
-def split_listpacks(texts: Iterable[bytes], max_bytes: int) -> Iterator[tuple[bool, bytes]]:
+def pack_into_listpacks(texts: Iterable[bytes], max_bytes: int) -> Iterator[tuple[bool, bytes]]:
     """Pack strings into listpacks of up to `max_bytes` bytes, yielding (False, listpack).
 
     A longer string is yielded on its own, as (True, string).

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from ...core import lzf_compress, lzf_expand
+from ...core import lzf_compress, lzf_decompress
 from .errors import CorruptDataError
 
 #: Three bytes expand to at most 264, which bounds the compression ratio.
@@ -19,7 +19,7 @@ def decompress_untrusted(data: bytes, size: int) -> bytes:
     """Decompress a string of `size` bytes. Raise CorruptDataError if it is corrupt."""
     if size > len(data) * MAX_COMPRESSION_RATIO or size <= 0:
         raise CorruptDataError("invalid length of a compressed string")
-    text, used = lzf_expand(bytes(data), size, b"")
+    text, used = lzf_decompress(bytes(data), size, b"")
     if used != len(data) or len(text) != size:
         raise CorruptDataError("compressed string is corrupt")
     return text
@@ -31,24 +31,24 @@ class Decompressor:
     def __init__(self, size: int) -> None:
         self._remaining_bytes = size
         self._window = b""
-        self._incomplete = b""
+        self._incomplete_token = b""
 
     def feed(self, chunk: bytes) -> bytes:
         """Return the output of all tokens that `chunk` completes."""
         if not self._remaining_bytes:
             raise CorruptDataError("compressed string is corrupt")
-        data, window = self._incomplete + chunk, self._window
-        text, used = lzf_expand(data, self._remaining_bytes, window)
+        data, window = self._incomplete_token + chunk, self._window
+        text, used = lzf_decompress(data, self._remaining_bytes, window)
         if used < 0:
             raise CorruptDataError("compressed string is corrupt")
-        self._incomplete = data[used:]
+        self._incomplete_token = data[used:]
         self._window = (window + text[-_WINDOW_BYTES:])[-_WINDOW_BYTES:]
         self._remaining_bytes -= len(text)
         return text
 
     def finish(self) -> None:
         """Check that the string is complete."""
-        if self._incomplete or self._remaining_bytes:
+        if self._incomplete_token or self._remaining_bytes:
             raise CorruptDataError("compressed string is corrupt")
 
 

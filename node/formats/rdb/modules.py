@@ -14,10 +14,10 @@ from struct import Struct
 from typing import Any, Final
 
 from ...data.collection_limits import CollectionLimits
-from ...data.module_types import Part, SavedParts, Value, decode_module_id, find_type
+from ...data.module_types import SavedPart, SavedParts, Value, decode_module_id, find_type
 from ...values.chunks import join_chunks
 from . import opcodes
-from .errors import CorruptDataError, IncompleteDataError, RefusedValueError
+from .errors import CorruptDataError, IncompleteDataError, UnsupportedModuleValueError
 from .lengths import (
     MAX_UNCHUNKED_STRING_BYTES,
     Cursor,
@@ -35,16 +35,16 @@ _SIGN_BIT: Final = 1 << 63
 
 #: Yields the parts of a value, and a `NeedInput` whenever the input runs out. The header of a long
 #: string is followed by the chunks of that string.
-PartReader = Callable[[Cursor], Iterator[Part | LongStringHeader | NeedInput]]
+PartReader = Callable[[Cursor], Iterator[SavedPart | LongStringHeader | NeedInput]]
 
 
-def module_name(number: int) -> str:
+def module_type_description(number: int) -> str:
     """Return a type's name and version, for errors and reports."""
     name, version = decode_module_id(number)
     return f"{name} version {version}"
 
 
-def _read_part(cursor: Cursor) -> Part | LongStringHeader | None:
+def _read_part(cursor: Cursor) -> SavedPart | LongStringHeader | None:
     """Read a part, or return None at the end marker."""
     kind = cursor.read_length()
     if kind == opcodes.MODULE_STRING:
@@ -55,7 +55,7 @@ def _read_part(cursor: Cursor) -> Part | LongStringHeader | None:
         number = cursor.read_length()
         return number - _UINT64_MODULUS if number >= _SIGN_BIT else number
     if kind == opcodes.MODULE_FLOAT:
-        return float(_FLOAT.unpack(cursor.take(_FLOAT.size))[0])
+        return float(_FLOAT.unpack(cursor.read_bytes(_FLOAT.size))[0])
     if kind == opcodes.MODULE_DOUBLE:
         return cursor.read_double()
     if kind != opcodes.MODULE_END:
@@ -63,11 +63,11 @@ def _read_part(cursor: Cursor) -> Part | LongStringHeader | None:
     return None
 
 
-def _read_parts(cursor: Cursor) -> Iterator[Part | LongStringHeader | NeedInput]:
+def _read_parts(cursor: Cursor) -> Iterator[SavedPart | LongStringHeader | NeedInput]:
     """Yield all parts of a value, up to its end marker."""
-    part: Part | LongStringHeader | NeedInput | None
+    part: SavedPart | LongStringHeader | NeedInput | None
     while True:
-        start = cursor.place
+        start = cursor.buffer_index
         try:
             part = _read_part(cursor)
         except IncompleteDataError as failure:
@@ -81,7 +81,7 @@ def _read_parts(cursor: Cursor) -> Iterator[Part | LongStringHeader | NeedInput]
 
 def skip_module(cursor: Cursor) -> IncrementalRead[str]:
     """Skip the data of a module, and return the name of its type."""
-    name = module_name((yield from cursor.read(Cursor.read_length)))
+    name = module_type_description((yield from cursor.parse_when_available(Cursor.read_length)))
     for part in _read_parts(cursor):
         if type(part) is NeedInput:
             yield part
@@ -95,15 +95,15 @@ def read_raw_module_value(cursor: Cursor) -> IncrementalRead[tuple[str, bytes]]:
     return name, join_chunks(cursor.stop_recording())
 
 
-def read_module(
+def read_module_value(
     cursor: Cursor, type_number: int, limits: CollectionLimits
 ) -> IncrementalRead[Value]:
     """Read a value of an extension type."""
-    name, version = decode_module_id((yield from cursor.read(Cursor.read_length)))
-    return (yield from read_and_load(cursor, _read_parts, name, version))
+    name, version = decode_module_id((yield from cursor.parse_when_available(Cursor.read_length)))
+    return (yield from read_parts_and_build_value(cursor, _read_parts, name, version))
 
 
-def read_and_load(
+def read_parts_and_build_value(
     cursor: Cursor, read: PartReader, name: str, version: int
 ) -> IncrementalRead[Value]:
     """Read the parts of a value, and then build the value from them."""
@@ -124,18 +124,22 @@ def read_and_load(
             parts.append(part)
     recording = cursor.stop_recording()
     try:
-        return load_parts(name, version, _replay_parts(recording, read) if parts is None else parts)
-    except RefusedValueError as failure:
+        return build_value_from_parts(
+            name, version, _replay_parts(recording, read) if parts is None else parts
+        )
+    except UnsupportedModuleValueError as failure:
         failure.offset = start
         raise
 
 
-def _replay_parts(recording: Iterator[bytes], read: PartReader) -> Iterator[Part | Iterator[bytes]]:
+def _replay_parts(
+    recording: Iterator[bytes], read: PartReader
+) -> Iterator[SavedPart | Iterator[bytes]]:
     """Yield the parts of a valid recording. A long string is an iterator over its chunks."""
     parts = _read_from_recording(recording, read)
     for part in parts:
         if type(part) is LongStringHeader:
-            chunks = _chunks(parts, part.size)
+            chunks = _take_string_chunks(parts, part.size)
             yield chunks
             deque(chunks, maxlen=0)  # Skip any chunks that `load` hasn't requested.
         else:
@@ -152,28 +156,32 @@ def _read_from_recording(recording: Iterator[bytes], read: PartReader) -> Iterat
             yield part
 
 
-def _chunks(parts: Iterator[bytes], size: int) -> Iterator[bytes]:
+def _take_string_chunks(parts: Iterator[bytes], size: int) -> Iterator[bytes]:
     while size:
         chunk = next(parts)
         size -= len(chunk)
         yield chunk
 
 
-def load_parts(name: str, version: int, all_parts: Iterable[Part | Iterator[bytes]]) -> Value:
+def build_value_from_parts(
+    name: str, version: int, all_parts: Iterable[SavedPart | Iterator[bytes]]
+) -> Value:
     """Build a value from its saved parts, using the extension that defines its type."""
     parts = SavedParts(all_parts)
     kind = find_type(name)
     if kind is None:
-        raise RefusedValueError(f"no loaded extension defines the type {name}")
+        raise UnsupportedModuleValueError(f"no loaded extension defines the type {name}")
     try:
         value = kind.load(parts, version)
     except StopIteration:
-        raise RefusedValueError(f"{name} version {version} is shorter than expected") from None
+        raise UnsupportedModuleValueError(
+            f"{name} version {version} is shorter than expected"
+        ) from None
     except Exception as failure:
         reason = str(failure) or type(failure).__name__
-        raise RefusedValueError(f"{name} version {version}: {reason}") from None
+        raise UnsupportedModuleValueError(f"{name} version {version}: {reason}") from None
     if next(parts, None) is not None:
-        raise RefusedValueError(f"{name} version {version} is longer than expected")
+        raise UnsupportedModuleValueError(f"{name} version {version} is longer than expected")
     return value
 
 

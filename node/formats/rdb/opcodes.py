@@ -23,7 +23,7 @@ ARRAY_VERSION: Final = 14
 #: Redis 8.12.
 _NEWEST_VERSION: Final = 17
 #: Valkey 9.0, which added hash field expiration, and 9.2.
-VALKEY_VERSION: Final = 80
+VALKEY_9_RDB_VERSION: Final = 80
 _NEWEST_VALKEY_VERSION: Final = 81
 #: Older files end without a checksum.
 CHECKSUM_SINCE_VERSION: Final = 5
@@ -31,11 +31,11 @@ CHECKSUM_BYTES: Final = 8
 
 # --- opcodes that can appear in place of a key
 #: Redis: the key must not be evicted; definition of a hash template; metadata of modules.
-NO_EVICTION: Final = 241
+NO_EVICT_KEY_OPCODE: Final = 241
 HASH_TEMPLATE: Final = 242
 KEY_METADATA: Final = 243
 #: Valkey: client commands received during the snapshot; slots that are being imported.
-VALKEY_COMMANDS: Final = 242
+VALKEY_CLIENT_COMMANDS_OPCODE: Final = 242
 VALKEY_SLOT_IMPORT: Final = 243
 SLOT_INFO: Final = 244
 FUNCTION: Final = 245
@@ -48,7 +48,7 @@ RESIZE_DATABASE: Final = 251
 EXPIRE_MS: Final = 252
 EXPIRE_SECONDS: Final = 253
 SELECT_DATABASE: Final = 254
-END: Final = 255
+EOF: Final = 255
 
 # --- value types
 STRING: Final = 0
@@ -72,15 +72,15 @@ LIST_QUICKLIST_2: Final = 18
 STREAM_2: Final = 19
 SET_LISTPACK: Final = 20
 STREAM_3: Final = 21
-HASH_EXPIRING_PRE_GA: Final = 22
+HASH_WITH_FIELD_TTLS_PRE_GA: Final = 22
 HASH_LISTPACK_EXPIRING_PRE_GA: Final = 23
-HASH_EXPIRING: Final = 24
+HASH_WITH_FIELD_TTLS: Final = 24
 HASH_LISTPACK_EXPIRING: Final = 25
 STREAM_4: Final = 26
 STREAM_5: Final = 27
 ARRAY: Final = 28
 #: Valkey only.
-VALKEY_HASH_EXPIRING: Final = 22
+VALKEY_HASH_WITH_FIELD_TTLS: Final = 22
 #: The expiration time of a field without a TTL.
 VALKEY_NO_TTL: Final = -1
 
@@ -119,15 +119,15 @@ TYPE_NAMES: Final[dict[int, str]] = {
     STREAM_2: "stream-2",
     SET_LISTPACK: "set-listpack",
     STREAM_3: "stream-3",
-    HASH_EXPIRING_PRE_GA: "hash-expiring-pre-ga",
+    HASH_WITH_FIELD_TTLS_PRE_GA: "hash-expiring-pre-ga",
     HASH_LISTPACK_EXPIRING_PRE_GA: "hash-listpack-expiring-pre-ga",
-    HASH_EXPIRING: "hash-expiring",
+    HASH_WITH_FIELD_TTLS: "hash-expiring",
     HASH_LISTPACK_EXPIRING: "hash-listpack-expiring",
     STREAM_4: "stream-4",
     STREAM_5: "stream-5",
     ARRAY: "array",
 }
-VALKEY_TYPE_NAMES: Final[dict[int, str]] = TYPE_NAMES | {VALKEY_HASH_EXPIRING: "hash-2"}
+VALKEY_TYPE_NAMES: Final[dict[int, str]] = TYPE_NAMES | {VALKEY_HASH_WITH_FIELD_TTLS: "hash-2"}
 
 # --- lengths: the two highest bits of the first byte
 #: A length of 32 or 64 bits follows these bytes.
@@ -137,11 +137,11 @@ LENGTH_64: Final = 0x81
 INTEGER_8: Final = 0xC0
 INTEGER_16: Final = 0xC1
 INTEGER_32: Final = 0xC2
-COMPRESSED: Final = 0xC3
+LZF_STRING_MARKER: Final = 0xC3
 
 # --- node encodings of a quicklist (version 2)
-NODE_PLAIN: Final = 1
-NODE_LISTPACK: Final = 2
+QUICKLIST_NODE_PLAIN: Final = 1
+QUICKLIST_NODE_LISTPACK: Final = 2
 
 # --- parts of a module's value
 MODULE_END: Final = 0
@@ -157,7 +157,7 @@ MODULE_STRING: Final = 5
 
 def is_valkey_version(version: int) -> bool:
     """Return whether this format version belongs to Valkey 9 or later."""
-    return version >= VALKEY_VERSION
+    return version >= VALKEY_9_RDB_VERSION
 
 
 def has_rdb_signature(head: bytes) -> bool:
@@ -165,7 +165,7 @@ def has_rdb_signature(head: bytes) -> bool:
     return head.startswith((MAGIC, VALKEY_MAGIC))
 
 
-def read_header(header: bytes) -> int:
+def parse_header_version(header: bytes) -> int:
     """Return the version in a snapshot's header. Raise CorruptDataError if it is invalid."""
     magic = VALKEY_MAGIC if header.startswith(VALKEY_MAGIC) else MAGIC
     digits = header[len(magic) :]
@@ -180,14 +180,16 @@ def read_header(header: bytes) -> int:
 
 def check_version(version: int) -> None:
     """Raise CorruptDataError if this version of the format is unknown."""
-    if not (1 <= version <= _NEWEST_VERSION or VALKEY_VERSION <= version <= _NEWEST_VALKEY_VERSION):
+    if not (
+        1 <= version <= _NEWEST_VERSION or VALKEY_9_RDB_VERSION <= version <= _NEWEST_VALKEY_VERSION
+    ):
         raise CorruptDataError(
             f"unsupported RDB version {version} (supported: 1 to {_NEWEST_VERSION} for Redis, "
-            f"{VALKEY_VERSION} and {_NEWEST_VALKEY_VERSION} for Valkey)"
+            f"{VALKEY_9_RDB_VERSION} and {_NEWEST_VALKEY_VERSION} for Valkey)"
         )
 
 
-def write_header(version: int) -> bytes:
+def encode_header(version: int) -> bytes:
     """Return the header for a snapshot of this version."""
     if is_valkey_version(version):
         return b"%b%03d" % (VALKEY_MAGIC, version)

@@ -11,7 +11,7 @@ class ReadOptions:
     """The options for reading a snapshot."""
 
     #: The collection limits of the node that loads the values.
-    limits: CollectionLimits = DEFAULT_COLLECTION_LIMITS
+    collection_limits: CollectionLimits = DEFAULT_COLLECTION_LIMITS
     #: `rdbchecksum`; a checksum of zero means that there is none.
     check_checksum: bool = True
     #: The number of databases available; None means no limit.
@@ -21,10 +21,10 @@ class ReadOptions:
     #: Whether to skip (and report) values of modules instead of raising an error.
     skips_modules: bool = False
     #: Whether to skip (and report) only the values and metadata that no extension accepts.
-    skips_refused_values: bool = False
+    skips_unsupported_values: bool = False
 
 
-def no_eviction_warning(key_count: int) -> str:
+def no_evict_flag_dropped_warning(key_count: int) -> str:
     """Return the warning for keys that are loaded without their NO-EVICT flag."""
     return (
         f"The NO-EVICT flag of {key_count} key(s) is dropped, because Clustrio doesn't support it. "
@@ -44,7 +44,7 @@ class SnapshotSink:
     def on_function(self, code: bytes) -> None:
         """Called with the source code of a function library."""
 
-    def on_resize(self, database: int, keys: int, expires: int) -> None:
+    def on_database_size_hint(self, database: int, keys: int, expires: int) -> None:
         """Called with a database's number of keys, and its number of keys with a TTL."""
 
     def on_slot_info(self, database: int, slot: int, keys: int, expires: int) -> None:
@@ -53,18 +53,18 @@ class SnapshotSink:
     def on_module_skipped(self, name: str, key: bytes | None) -> None:
         """Called when module data is skipped. `key` is None if it doesn't belong to a key."""
 
-    def on_module_value(
+    def on_skipped_module_value(
         self, database: int, key: bytes, name: str, body: bytes, expire_at_ms: int | None
     ) -> None:
         """Called before `on_module_skipped` for a key, with the bytes that were skipped."""
 
-    def on_refused_key(self, database: int, key: bytes, reason: str) -> None:
+    def on_unsupported_key(self, database: int, key: bytes, reason: str) -> None:
         """Called when a key is skipped because no extension accepts its value."""
 
-    def on_refused_metadata(self, reason: str) -> None:
-        """Called when a field is skipped because `on_aux` raised RefusedValueError."""
+    def on_unsupported_metadata(self, reason: str) -> None:
+        """Called when a field is skipped because `on_aux` raised UnsupportedModuleValueError."""
 
-    def on_no_eviction(self) -> None:
+    def on_no_evict_flag(self) -> None:
         """Called before a key with the NO-EVICT flag of Redis 8.12, which isn't supported."""
 
     def on_empty_key(self, database: int, key: bytes) -> None:
@@ -88,12 +88,12 @@ class SnapshotSink:
         """
         return start
 
-    def on_type(self, database: int, key: bytes, type_number: int, size: int) -> None:
+    def on_key_type_and_size(self, database: int, key: bytes, type_number: int, size: int) -> None:
         """Called before `on_key`, with the value's encoding and its size including the key.
 
-        This is only called if `wants_types` is set, in which case `load_string_keys` is never
-        called.
+        This is only called if `wants_key_type_and_size` is set, in which case `load_string_keys` is
+        never called.
         """
 
-    #: Whether to call `on_type`, which slows down reading.
-    wants_types: bool = False
+    #: Whether to call `on_key_type_and_size`, which slows down reading.
+    wants_key_type_and_size: bool = False

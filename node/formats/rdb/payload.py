@@ -13,10 +13,10 @@ from .lengths import Cursor, encode_string
 from .values_read import read_value
 from .values_write import RdbDialect, encode_body, encode_body_chunks, required_rdb_version
 
-_VERSION_BYTES = 2
-_DEFAULT_VERSION_BYTES = opcodes.DEFAULT_RDB_VERSION.to_bytes(_VERSION_BYTES, "little")
+_VERSION_FIELD_SIZE = 2
+_ENCODED_DEFAULT_VERSION = opcodes.DEFAULT_RDB_VERSION.to_bytes(_VERSION_FIELD_SIZE, "little")
 _TOO_SHORT_MESSAGE = "payload ends too early"
-_FOOTER_BYTES = _VERSION_BYTES + opcodes.CHECKSUM_BYTES
+_FOOTER_BYTES = _VERSION_FIELD_SIZE + opcodes.CHECKSUM_BYTES
 
 
 class PayloadFooterError(CorruptSnapshotError):
@@ -29,10 +29,10 @@ def encode_value(
     """Serialize a value, followed by the minimum RDB version to read it and a checksum."""
     if type(value) is bytes:
         # Fast path: by far the most common case, and most of the work in a slot migration.
-        payload = b"\x00%b%b" % (encode_string(value, compress), _DEFAULT_VERSION_BYTES)
+        payload = b"\x00%b%b" % (encode_string(value, compress), _ENCODED_DEFAULT_VERSION)
         return payload + checksum(payload).to_bytes(opcodes.CHECKSUM_BYTES, "little")
     type_number, body = encode_body(value, compress, dialect)
-    version = required_rdb_version(value, dialect).to_bytes(_VERSION_BYTES, "little")
+    version = required_rdb_version(value, dialect).to_bytes(_VERSION_FIELD_SIZE, "little")
     payload = b"%c%b%b" % (type_number, body, version)
     return payload + checksum(payload).to_bytes(opcodes.CHECKSUM_BYTES, "little")
 
@@ -42,7 +42,7 @@ def encode_payload_chunks(
 ) -> Iterator[bytes]:
     """Like `encode_value`, but encode lazily. The value must not change during iteration."""
     type_number, body = encode_body_chunks(value, compress, dialect)
-    version = required_rdb_version(value, dialect).to_bytes(_VERSION_BYTES, "little")
+    version = required_rdb_version(value, dialect).to_bytes(_VERSION_FIELD_SIZE, "little")
     total = 0
     for chunk in chain([bytes((type_number,))], body, [version]):
         total = checksum(chunk, total)
@@ -50,9 +50,9 @@ def encode_payload_chunks(
     yield total.to_bytes(opcodes.CHECKSUM_BYTES, "little")
 
 
-def encode_module_body(body: bytes) -> bytes:
+def payload_from_module_body(body: bytes) -> bytes:
     """Build a payload from a module value that is already serialized as in a snapshot."""
-    payload = b"%c%b%b" % (opcodes.MODULE_2, body, _DEFAULT_VERSION_BYTES)
+    payload = b"%c%b%b" % (opcodes.MODULE_2, body, _ENCODED_DEFAULT_VERSION)
     return payload + checksum(payload).to_bytes(opcodes.CHECKSUM_BYTES, "little")
 
 
@@ -60,7 +60,8 @@ def has_portable_version(payload: bytes) -> bool:
     """Return whether Redis 7.0 and all later Redis and Valkey accept the payload's version."""
     end = len(payload) - _FOOTER_BYTES
     return (
-        int.from_bytes(payload[end : end + _VERSION_BYTES], "little") <= opcodes.DEFAULT_RDB_VERSION
+        int.from_bytes(payload[end : end + _VERSION_FIELD_SIZE], "little")
+        <= opcodes.DEFAULT_RDB_VERSION
     )
 
 
@@ -69,7 +70,7 @@ def _validate_footer(payload: bytes, *, check_checksum: bool) -> int:
     end = len(payload) - _FOOTER_BYTES
     if end < 0:
         raise PayloadFooterError(0, "payload is too short")
-    checksum_start = end + _VERSION_BYTES
+    checksum_start = end + _VERSION_FIELD_SIZE
     version = int.from_bytes(payload[end:checksum_start], "little")
     try:
         opcodes.check_version(version)
@@ -91,7 +92,7 @@ def _checksum_of(payload: bytes, end: int) -> int:
     return total
 
 
-def _maybe_plain_string(payload: bytes, end: int) -> bytes | None:
+def _maybe_decode_short_string(payload: bytes, end: int) -> bytes | None:
     """Decode a short uncompressed string, the most common payload; otherwise return None.
 
     The version and checksum follow `end`, so the first bytes always exist.
@@ -116,17 +117,17 @@ def decode_value_untrusted(
 ) -> Value:
     """Decode a payload. Raise `CorruptSnapshotError` or `PayloadFooterError` if invalid."""
     end = _validate_footer(payload, check_checksum=check_checksum)
-    text = _maybe_plain_string(payload, end)
+    text = _maybe_decode_short_string(payload, end)
     if text is not None:
         return text
     cursor = Cursor(payload, 0, end)
-    version = int.from_bytes(payload[end : end + _VERSION_BYTES], "little")
+    version = int.from_bytes(payload[end : end + _VERSION_FIELD_SIZE], "little")
     try:
         next(read_value(cursor, cursor.read_byte(), limits, version))
     except StopIteration as done:
         value: Value | None = done.value
     except CorruptDataError as failure:
-        raise CorruptSnapshotError(cursor.place, str(failure)) from None
+        raise CorruptSnapshotError(cursor.buffer_index, str(failure)) from None
     except IncompleteDataError:
         raise CorruptSnapshotError(end, _TOO_SHORT_MESSAGE) from None
     else:
@@ -140,7 +141,7 @@ def decode_value_untrusted(
 def encode_functions(codes: Iterable[bytes], *, compress: bool = True) -> bytes:
     """Serialize function libraries, with version and checksum."""
     parts = [bytes((opcodes.FUNCTION,)) + encode_string(code, compress) for code in codes]
-    payload = b"".join(parts) + _DEFAULT_VERSION_BYTES
+    payload = b"".join(parts) + _ENCODED_DEFAULT_VERSION
     return payload + checksum(payload).to_bytes(opcodes.CHECKSUM_BYTES, "little")
 
 
@@ -149,16 +150,19 @@ def decode_functions_untrusted(payload: bytes) -> list[bytes]:
     end = _validate_footer(payload, check_checksum=True)
     cursor = Cursor(payload, 0, end)
     codes: list[bytes] = []
-    while cursor.place < end:
+    while cursor.buffer_index < end:
         kind = cursor.read_byte()
         if kind == opcodes.FUNCTION_PRE_GA:
             raise CorruptSnapshotError(
-                cursor.place, "functions saved by a Redis 7.0 release candidate cannot be loaded"
+                cursor.buffer_index,
+                "functions saved by a Redis 7.0 release candidate cannot be loaded",
             )
         if kind != opcodes.FUNCTION:
-            raise CorruptSnapshotError(cursor.place, "given type is not a function")
+            raise CorruptSnapshotError(cursor.buffer_index, "given type is not a function")
         try:
-            codes.append(cursor.string())
+            codes.append(cursor.read_string())
         except (CorruptDataError, IncompleteDataError):
-            raise CorruptSnapshotError(cursor.place, "Failed loading library payload") from None
+            raise CorruptSnapshotError(
+                cursor.buffer_index, "Failed loading library payload"
+            ) from None
     return codes

@@ -15,7 +15,7 @@ from .errors import (
     CorruptSnapshotError,
     DuplicateKeyError,
     IncompleteDataError,
-    RefusedValueError,
+    UnsupportedModuleValueError,
 )
 from .lengths import Cursor, IncrementalRead, NeedInput
 from .modules import read_raw_module_value, skip_module
@@ -23,7 +23,7 @@ from .options import ReadOptions, SnapshotSink
 from .values_read import read_value
 
 #: With a corrupt length, a key can contain anything, so errors quote at most this many bytes.
-_ERROR_KEY_MAX_BYTES: Final = 128
+_KEY_IN_ERROR_MAX_BYTES: Final = 128
 
 
 class SnapshotReader:
@@ -42,16 +42,16 @@ class SnapshotReader:
         #: the partial value of an interrupted snapshot in memory.
         self._value_reader: IncrementalRead[Any] | None = None
         #: The key (None for other data of a module), type number and offset of the current value.
-        self._item: tuple[bytes | None, int, int] = None, 0, 0
+        self._current_key_type_offset: tuple[bytes | None, int, int] = None, 0, 0
         self._checksum = 0
         self._is_started = False
         self._is_at_checksum = False
         self.is_done = False
         #: The version of the format; 0 before the header was read.
         self.version = 0
-        self.database = 0
+        self.selected_db = 0
         #: The data after the end of the snapshot.
-        self.remainder = b""
+        self.trailing_data = b""
         self._reset_key_attributes()
 
     @property
@@ -70,7 +70,7 @@ class SnapshotReader:
     def feed(self, data: bytes | memoryview) -> None:
         """Process the next chunk, passing complete items to the sink immediately."""
         if self.is_done:
-            self.remainder += bytes(data)
+            self.trailing_data += bytes(data)
             return
         self._pending_chunks.append(bytes(data))
         self._received_bytes += len(data)
@@ -96,28 +96,30 @@ class SnapshotReader:
         need: NeedInput | None = None
         try:
             while need is None and not self.is_done:
-                start = cursor.place
+                start = cursor.buffer_index
                 if self._value_reader is None:
-                    self._step(cursor)
+                    self._read_next_item(cursor)
                 if self._value_reader is not None:
                     need = self._continue_value(self._value_reader)
         except IncompleteDataError as failure:
             need = cursor.rewind_and_request_input(failure, start)
-        except RefusedValueError as failure:
+        except UnsupportedModuleValueError as failure:
             offset = failure.offset or cursor.position
             raise CorruptSnapshotError(offset, str(failure), is_refused_value=True) from None
         except (CorruptDataError, DuplicateKeyError) as failure:
             raise CorruptSnapshotError(cursor.position, str(failure)) from None
         if need is None:
-            self.remainder = cursor.data[cursor.place :]
+            self.trailing_data = cursor.data[cursor.buffer_index :]
             return
         if not self._is_at_checksum:
-            self._update_checksum(cursor.data, cursor.place)
+            self._update_checksum(cursor.data, cursor.buffer_index)
         total_bytes = self._options.total_bytes
-        if total_bytes is not None and need.end > total_bytes:
-            offset = cursor.position if self._value_reader is None else self._item[2]
+        if total_bytes is not None and need.required_end_offset > total_bytes:
+            offset = (
+                cursor.position if self._value_reader is None else self._current_key_type_offset[2]
+            )
             raise CorruptSnapshotError(offset, "a length exceeds the size of the snapshot")
-        self._resume_at_bytes = need.enough
+        self._resume_at_bytes = need.resume_offset
 
     def _update_checksum(self, data: bytes, stop: int) -> None:
         if self._options.check_checksum:
@@ -125,7 +127,7 @@ class SnapshotReader:
 
     # --- items ------------------------------------------------------------------------------------
 
-    def _step(self, cursor: Cursor) -> None:
+    def _read_next_item(self, cursor: Cursor) -> None:
         """Read one item or several strings, or start reading a value."""
         if self._is_at_checksum:
             self._compare_checksum(cursor)
@@ -133,18 +135,18 @@ class SnapshotReader:
         if not self._is_started:
             self._read_header(cursor)
             return
-        if self._has_no_attributes() and not self._sink.wants_types:
-            start = cursor.place
-            cursor.place = self._sink.load_string_keys(self.database, cursor.data, start)
-            if cursor.place > start:
+        if self._has_no_key_attributes() and not self._sink.wants_key_type_and_size:
+            start = cursor.buffer_index
+            cursor.buffer_index = self._sink.load_string_keys(self.selected_db, cursor.data, start)
+            if cursor.buffer_index > start:
                 return
         code = cursor.read_byte()
-        if code < opcodes.NO_EVICTION:
+        if code < opcodes.NO_EVICT_KEY_OPCODE:
             self._read_key(cursor, code)
         elif code < opcodes.SLOT_INFO:
             self._read_vendor_opcode(cursor, code)
-        elif code == opcodes.END:
-            self._update_checksum(cursor.data, cursor.place)
+        elif code == opcodes.EOF:
+            self._update_checksum(cursor.data, cursor.buffer_index)
             self._is_at_checksum = True
             if self.version < opcodes.CHECKSUM_SINCE_VERSION:
                 self.is_done = True
@@ -152,21 +154,21 @@ class SnapshotReader:
             self._read_non_key_item(cursor, code)
 
     def _read_header(self, cursor: Cursor) -> None:
-        header = cursor.take(opcodes.HEADER_BYTES)
-        cursor.place = 0
-        self.version = version = opcodes.read_header(header)
-        cursor.place = opcodes.HEADER_BYTES
+        header = cursor.read_bytes(opcodes.HEADER_BYTES)
+        cursor.buffer_index = 0
+        self.version = version = opcodes.parse_header_version(header)
+        cursor.buffer_index = opcodes.HEADER_BYTES
         self._is_started = True
         self._sink.on_version(version)
 
     def _compare_checksum(self, cursor: Cursor) -> None:
         written = cursor.read_unsigned_64()
         if self._options.check_checksum and written not in (0, self._checksum):
-            cursor.place -= opcodes.CHECKSUM_BYTES
+            cursor.buffer_index -= opcodes.CHECKSUM_BYTES
             raise CorruptDataError("RDB CRC error: the checksum is wrong")
         self.is_done = True
 
-    def _has_no_attributes(self) -> bool:
+    def _has_no_key_attributes(self) -> bool:
         return self._expire_at_ms is None and self._idle_s is None and self._frequency is None
 
     def _read_non_key_item(self, cursor: Cursor, code: int) -> None:
@@ -175,7 +177,7 @@ class SnapshotReader:
         if code == opcodes.EXPIRE_MS:
             self._expire_at_ms = cursor.read_milliseconds()
         elif code == opcodes.EXPIRE_SECONDS:
-            self._expire_at_ms = 1000 * int.from_bytes(cursor.take(4), "little", signed=True)
+            self._expire_at_ms = 1000 * int.from_bytes(cursor.read_bytes(4), "little", signed=True)
         elif code == opcodes.IDLE:
             self._idle_s = cursor.read_length()
         elif code == opcodes.FREQUENCY:
@@ -185,15 +187,18 @@ class SnapshotReader:
         elif code == opcodes.SELECT_DATABASE:
             self._select_database(cursor.read_length())
         elif code == opcodes.RESIZE_DATABASE:
-            sink.on_resize(self.database, cursor.read_length(), cursor.read_length())
+            sink.on_database_size_hint(self.selected_db, cursor.read_length(), cursor.read_length())
         elif code == opcodes.SLOT_INFO:
             sink.on_slot_info(
-                self.database, cursor.read_length(), cursor.read_length(), cursor.read_length()
+                self.selected_db, cursor.read_length(), cursor.read_length(), cursor.read_length()
             )
         elif code == opcodes.FUNCTION:
-            sink.on_function(cursor.string())
+            sink.on_function(cursor.read_string())
         elif code == opcodes.MODULE_AUX:
-            self._item, self._value_reader = (None, code, cursor.position), skip_module(cursor)
+            self._current_key_type_offset, self._value_reader = (
+                (None, code, cursor.position),
+                skip_module(cursor),
+            )
         else:
             assert code == opcodes.FUNCTION_PRE_GA
             raise CorruptDataError(
@@ -202,11 +207,11 @@ class SnapshotReader:
 
     def _read_aux(self, cursor: Cursor) -> None:
         try:
-            self._sink.on_aux(cursor.string(), cursor.string())
-        except RefusedValueError as failure:
-            if not self._options.skips_refused_values:
+            self._sink.on_aux(cursor.read_string(), cursor.read_string())
+        except UnsupportedModuleValueError as failure:
+            if not self._options.skips_unsupported_values:
                 raise
-            self._sink.on_refused_metadata(str(failure))
+            self._sink.on_unsupported_metadata(str(failure))
 
     def _read_vendor_opcode(self, cursor: Cursor, code: int) -> None:
         """Read an opcode that is specific to Redis 8 or Valkey 9."""
@@ -214,14 +219,14 @@ class SnapshotReader:
             if code == opcodes.VALKEY_SLOT_IMPORT:
                 # Skip the slot ranges. As with our own imports, the keys are in the snapshot, but
                 # another node owns their slots.
-                cursor.string()
+                cursor.read_string()
                 for _ in range(cursor.read_length()):
                     cursor.read_length(), cursor.read_length()
                 return
-            if code == opcodes.VALKEY_COMMANDS:
+            if code == opcodes.VALKEY_CLIENT_COMMANDS_OPCODE:
                 raise CorruptDataError("commands within a snapshot (Valkey 9.2) cannot be loaded")
-        elif code == opcodes.NO_EVICTION:
-            self._sink.on_no_eviction()
+        elif code == opcodes.NO_EVICT_KEY_OPCODE:
+            self._sink.on_no_evict_flag()
             return
         elif code == opcodes.HASH_TEMPLATE:
             raise CorruptDataError(
@@ -236,27 +241,29 @@ class SnapshotReader:
         count = self._options.database_count
         if count is not None and database >= count:
             raise CorruptDataError(f"there is no database {database} here")
-        self.database = database
+        self.selected_db = database
 
     # --- keys --------------------------------------------------------------------------------
 
     def _read_key(self, cursor: Cursor, type_number: int) -> None:
         """Read a key, and prepare to read its value."""
         start = cursor.position - 1
-        key = cursor.string()
-        self._item = key, type_number, start
+        key = cursor.read_string()
+        self._current_key_type_offset = key, type_number, start
         if type_number == opcodes.MODULE_2 and self._options.skips_modules:
             self._value_reader = read_raw_module_value(cursor)
             return
         try:
-            self._value_reader = read_value(cursor, type_number, self._options.limits, self.version)
+            self._value_reader = read_value(
+                cursor, type_number, self._options.collection_limits, self.version
+            )
         except CorruptDataError as failure:
             _add_key_to_error(failure, key)
             raise
 
     def _continue_value(self, value_reader: IncrementalRead[Any]) -> NeedInput | None:
         """Read as much of the current value as possible. Return None once it is complete."""
-        key = self._item[0]
+        key = self._current_key_type_offset[0]
         try:
             return next(value_reader)
         except StopIteration as done:
@@ -264,40 +271,45 @@ class SnapshotReader:
         except CorruptDataError as failure:
             if key is None:
                 raise
-            if type(failure) is not RefusedValueError or not self._options.skips_refused_values:
+            if (
+                type(failure) is not UnsupportedModuleValueError
+                or not self._options.skips_unsupported_values
+            ):
                 _add_key_to_error(failure, key)
                 raise
             self._value_reader = None
             self._reset_key_attributes()
-            self._sink.on_refused_key(self.database, key, str(failure))
+            self._sink.on_unsupported_key(self.selected_db, key, str(failure))
             return None
         self._value_reader = None
-        self._deliver(result)
+        self._pass_value_to_sink(result)
         return None
 
-    def _deliver(self, result: Any) -> None:
+    def _pass_value_to_sink(self, result: Any) -> None:
         """Pass the result of the completed steps to the sink."""
-        sink, (key, type_number, start) = self._sink, self._item
+        sink, (key, type_number, start) = self._sink, self._current_key_type_offset
         if key is None:
             sink.on_module_skipped(result, None)
             return
         if type_number == opcodes.MODULE_2 and self._options.skips_modules:
             name, body = result
-            sink.on_module_value(self.database, key, name, body, self._expire_at_ms)
+            sink.on_skipped_module_value(self.selected_db, key, name, body, self._expire_at_ms)
             self._reset_key_attributes()
             sink.on_module_skipped(name, key)
             return
-        if sink.wants_types:
-            sink.on_type(self.database, key, type_number, self._cursor.position - start)
+        if sink.wants_key_type_and_size:
+            sink.on_key_type_and_size(
+                self.selected_db, key, type_number, self._cursor.position - start
+            )
         if result is None:
-            sink.on_empty_key(self.database, key)
+            sink.on_empty_key(self.selected_db, key)
         else:
             sink.on_key(
-                self.database, key, result, self._expire_at_ms, self._idle_s, self._frequency
+                self.selected_db, key, result, self._expire_at_ms, self._idle_s, self._frequency
             )
         self._reset_key_attributes()
 
 
 def _add_key_to_error(failure: CorruptDataError, key: bytes) -> None:
     """Add the key to the message of an error."""
-    failure.args = (f"key {key[:_ERROR_KEY_MAX_BYTES]!r}: {failure}",)
+    failure.args = (f"key {key[:_KEY_IN_ERROR_MAX_BYTES]!r}: {failure}",)

@@ -6,8 +6,8 @@ from typing import Final
 from ...data.keyspace import Keyspace
 from ...errors import CommandError
 from .errors import CorruptDataError, DuplicateKeyError
-from .metadata import METADATA_FIELD, CommandFlagsLookup, restore_metadata
-from .options import SnapshotSink, no_eviction_warning
+from .metadata import METADATA_AUX_FIELD, CommandFlagsLookup, restore_metadata
+from .options import SnapshotSink, no_evict_flag_dropped_warning
 from .values_read import LoadedValue
 
 _MAX_EMPTY_KEYS_LOGGED: Final = 10
@@ -33,7 +33,7 @@ class KeyspaceSink(SnapshotSink):
         #: A primary drops expired keys; a replica must keep everything that its primary has.
         self._drops_expired = drop_expired
         self._load_function = load_function
-        self._flags_of = flags_of
+        self._command_flags_of = flags_of
         #: Whether existing keys are replaced; otherwise they are an error.
         self._replaces_existing_keys = replaces_existing_keys
         self.aux_fields: dict[bytes, bytes] = {}
@@ -41,27 +41,27 @@ class KeyspaceSink(SnapshotSink):
         #: The database and name of each key that was skipped because it had expired.
         self.expired_keys: list[tuple[int, bytes]] = []
         #: The database and name of each key that no extension has accepted, and the reason.
-        self.refused_keys: list[tuple[int, bytes, str]] = []
-        self.empty_count = 0
+        self.unsupported_keys: list[tuple[int, bytes, str]] = []
+        self.empty_key_count = 0
         #: The names of the first few keys that were skipped because they were empty.
-        self.empty_keys: list[bytes] = []
-        self._refused_metadata: list[str] = []
-        self._no_eviction_count = 0
+        self.first_empty_keys: list[bytes] = []
+        self._unsupported_metadata: list[str] = []
+        self._no_evict_key_count = 0
 
     def warnings(self) -> list[str]:
         """Return a message for the log about each part of the snapshot that was dropped."""
         found = [
             f"Skipping the key {key!r} of database {database}: {reason}"
-            for database, key, reason in self.refused_keys
+            for database, key, reason in self.unsupported_keys
         ]
-        found += [f"Skipping metadata: {reason}" for reason in self._refused_metadata]
-        if self._no_eviction_count:
-            found.append(no_eviction_warning(self._no_eviction_count))
+        found += [f"Skipping metadata: {reason}" for reason in self._unsupported_metadata]
+        if self._no_evict_key_count:
+            found.append(no_evict_flag_dropped_warning(self._no_evict_key_count))
         return found
 
     def on_aux(self, name: bytes, value: bytes) -> None:
-        if name == METADATA_FIELD:
-            restore_metadata(self._keyspace, value, self._flags_of)
+        if name == METADATA_AUX_FIELD:
+            restore_metadata(self._keyspace, value, self._command_flags_of)
         else:
             self.aux_fields[name.lower()] = value
 
@@ -74,19 +74,19 @@ class KeyspaceSink(SnapshotSink):
             text = failure.text.decode("utf-8", "backslashreplace")
             raise CorruptDataError(f"a function library cannot be loaded: {text}") from failure
 
-    def on_refused_key(self, database: int, key: bytes, reason: str) -> None:
-        self.refused_keys.append((database, key, reason))
+    def on_unsupported_key(self, database: int, key: bytes, reason: str) -> None:
+        self.unsupported_keys.append((database, key, reason))
 
-    def on_refused_metadata(self, reason: str) -> None:
-        self._refused_metadata.append(reason)
+    def on_unsupported_metadata(self, reason: str) -> None:
+        self._unsupported_metadata.append(reason)
 
-    def on_no_eviction(self) -> None:
-        self._no_eviction_count += 1
+    def on_no_evict_flag(self) -> None:
+        self._no_evict_key_count += 1
 
     def on_empty_key(self, database: int, key: bytes) -> None:
-        self.empty_count += 1
-        if self.empty_count <= _MAX_EMPTY_KEYS_LOGGED:
-            self.empty_keys.append(key)
+        self.empty_key_count += 1
+        if self.empty_key_count <= _MAX_EMPTY_KEYS_LOGGED:
+            self.first_empty_keys.append(key)
 
     def load_string_keys(self, database: int, data: bytes, start: int) -> int:
         oldest_ms = self._now_ms if self._drops_expired else _EARLIEST_TIME_MS
@@ -107,12 +107,12 @@ class KeyspaceSink(SnapshotSink):
             self.expired_keys.append((database, key))
             return
         target_db = self._keyspace.database(database)
-        if target_db.holds(key):
+        if target_db.contains_even_if_expired(key):
             if not self._replaces_existing_keys:
                 raise DuplicateKeyError(f"duplicate key {key!r}")
-            target_db.remove(key)
-        target_db.replace(key, value)
-        target_db.pack(key)
+            target_db.remove_even_if_expired(key)
+        target_db.set_without_event(key, value)
+        target_db.pack_value_inline(key)
         target_db.track_field_expiry(key, value)
         if expire_at_ms is not None:
             target_db.set_expiry(key, expire_at_ms)

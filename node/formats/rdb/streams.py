@@ -7,7 +7,7 @@ from typing import Final
 
 from ...core import Consumer, ConsumerGroup, StreamValue
 from ...data.collection_limits import CollectionLimits
-from ...values.producers import IdempotentProducers, default_producers
+from ...values.producers import IdempotentProducers, new_default_producers
 from ...values.streamids import (
     ID_PART_MAX,
     LARGEST_ID,
@@ -45,19 +45,19 @@ def read_stream(
     """Read a stream in any version of its encoding."""
     stream = StreamValue(limits)
     yield from cursor.read_counted_items(partial(_read_node, stream))
-    yield from cursor.read(partial(_read_metadata, stream, type_number))
-    for _ in range((yield from cursor.read(Cursor.read_length))):
+    yield from cursor.parse_when_available(partial(_read_metadata, stream, type_number))
+    for _ in range((yield from cursor.parse_when_available(Cursor.read_length))):
         yield from _read_group(cursor, type_number, stream)
     if type_number >= STREAM_4:
-        yield from _read_producers(cursor, stream)
+        yield from _read_idempotent_producers(cursor, stream)
     return stream
 
 
 def _read_node(stream: StreamValue, cursor: Cursor) -> None:
-    key = cursor.string()
+    key = cursor.read_string()
     if len(key) != _ID_BYTES:
         raise CorruptDataError("stream node key is not a valid ID")
-    if not stream.add_listpack(int.from_bytes(key), cursor.string()):
+    if not stream.add_listpack(int.from_bytes(key), cursor.read_string()):
         raise CorruptDataError("stream node is corrupt or out of order")
 
 
@@ -74,7 +74,7 @@ def _read_metadata(stream: StreamValue, type_number: int, cursor: Cursor) -> Non
     stream.last_id = last_id
 
 
-def _read_pair(cursor: Cursor) -> tuple[int, int]:
+def _read_two_lengths(cursor: Cursor) -> tuple[int, int]:
     return cursor.read_length(), cursor.read_length()
 
 
@@ -87,28 +87,34 @@ def _read_counter(cursor: Cursor) -> int:
     return number if number <= ID_PART_MAX // 2 else UNKNOWN_ENTRY_COUNT
 
 
-def _read_producers(cursor: Cursor, stream: StreamValue) -> IncrementalRead[None]:
+def _read_idempotent_producers(cursor: Cursor, stream: StreamValue) -> IncrementalRead[None]:
     """Read Redis 8.6's XADD deduplication state: limits, IDs per producer, and counters."""
-    producers = IdempotentProducers(*(yield from cursor.read(_read_pair)))
+    producers = IdempotentProducers(*(yield from cursor.parse_when_available(_read_two_lengths)))
 
     def read_name(producer: bytes, cursor: Cursor) -> None:
-        producers.store_entry(producer, cursor.string(), _read_id(cursor))
+        producers.store_entry(producer, cursor.read_string(), _read_id(cursor))
 
-    for _ in range((yield from cursor.read(Cursor.read_length))):
+    for _ in range((yield from cursor.parse_when_available(Cursor.read_length))):
         yield from cursor.read_counted_items(
-            partial(read_name, (yield from cursor.read_any_string()))
+            partial(read_name, (yield from cursor.read_string_of_any_length()))
         )
-    producers.added_count, producers.duplicate_count = yield from cursor.read(_read_pair)
+    producers.added_count, producers.duplicate_count = yield from cursor.parse_when_available(
+        _read_two_lengths
+    )
     # Redis saves this section for every stream. Drop it if it only contains defaults, so that the
     # stream can be saved in the older format again.
-    default = default_producers(stream.limits)
-    limits = producers.duration_s, producers.names_max
-    if producers.added_count or limits != (default.duration_s, default.names_max):
-        stream.adopt_producers(producers)
+    default = new_default_producers(stream.limits)
+    limits = producers.retention_s, producers.ids_per_producer_max
+    if producers.added_count or limits != (default.retention_s, default.ids_per_producer_max):
+        stream.set_idempotent_producers(producers)
 
 
-def _encode_producers(producers: IdempotentProducers, compress: bool) -> bytes:
-    numbers = (producers.duration_s, producers.names_max, len(producers.entries_by_producer))
+def _encode_idempotent_producers(producers: IdempotentProducers, compress: bool) -> bytes:
+    numbers = (
+        producers.retention_s,
+        producers.ids_per_producer_max,
+        len(producers.entries_by_producer),
+    )
     parts = [*map(encode_length, numbers)]
     for producer, names in producers.entries_by_producer.items():
         parts += (encode_string(producer, compress), encode_length(len(names)))
@@ -129,19 +135,21 @@ def _infer_entries_read(stream: StreamValue, last_id: StreamId) -> int:
 
 
 def _read_group(cursor: Cursor, type_number: int, stream: StreamValue) -> IncrementalRead[None]:
-    name = yield from cursor.read_any_string()
-    last_id = yield from cursor.read(_read_id)
+    name = yield from cursor.read_string_of_any_length()
+    last_id = yield from cursor.parse_when_available(_read_id)
     if type_number == STREAM:
         entries_read = _infer_entries_read(stream, last_id)
     else:
-        entries_read = yield from cursor.read(_read_counter)
+        entries_read = yield from cursor.parse_when_available(_read_counter)
     group = stream.create_group(name, last_id, entries_read)
     if group is None:
         raise CorruptDataError("stream has a duplicate group")
     pending = _PendingEntriesReader(stream, group)
-    yield from cursor.read_counted_items(pending.read_delivery)
-    for _ in range((yield from cursor.read(Cursor.read_length))):
-        consumer = yield from cursor.read(partial(_read_consumer, stream, group, type_number))
+    yield from cursor.read_counted_items(pending.read_group_pending_entry)
+    for _ in range((yield from cursor.parse_when_available(Cursor.read_length))):
+        consumer = yield from cursor.parse_when_available(
+            partial(_read_consumer, stream, group, type_number)
+        )
         yield from cursor.read_counted_items(partial(pending.read_consumer_entry, consumer))
         if consumer.name == XNACK_PLACEHOLDER_CONSUMER and not (
             consumer.pending_count or consumer.seen_time_ms
@@ -149,7 +157,7 @@ def _read_group(cursor: Cursor, type_number: int, stream: StreamValue) -> Increm
             stream.delete_consumer(group, consumer.name)
     if type_number >= STREAM_5:
         yield from cursor.read_counted_items(
-            partial(pending.read_consumer_entry, group.released_owner)
+            partial(pending.read_consumer_entry, group.xnack_placeholder)
         )
     if pending.placeholder_consumer.pending_count:
         raise CorruptDataError("stream group has a pending entry without a consumer")
@@ -158,7 +166,7 @@ def _read_group(cursor: Cursor, type_number: int, stream: StreamValue) -> Increm
 def _read_consumer(
     stream: StreamValue, group: ConsumerGroup, type_number: int, cursor: Cursor
 ) -> Consumer:
-    name, seen_ms = cursor.string(), cursor.read_milliseconds()
+    name, seen_ms = cursor.read_string(), cursor.read_milliseconds()
     active_ms = cursor.read_milliseconds() if type_number >= STREAM_3 else seen_ms
     consumer = stream.create_consumer(group, name, seen_ms)
     if consumer is None:
@@ -175,25 +183,28 @@ class _PendingEntriesReader:
         #: Owns the entries in the meantime. A dict would take several times the stream's memory.
         self.placeholder_consumer = Consumer(b"", 0)
 
-    def read_delivery(self, cursor: Cursor) -> None:
+    def read_group_pending_entry(self, cursor: Cursor) -> None:
         entry_id, at_ms, count = (
             cursor.read_stream_id(),
             cursor.read_milliseconds(),
             _read_counter(cursor),
         )
-        if self._group.find(entry_id):
+        if self._group.select_pending(entry_id):
             raise CorruptDataError("stream group has a duplicate pending entry")
         self._stream.assign_pending(self._group, entry_id, self.placeholder_consumer, at_ms, count)
 
     def read_consumer_entry(self, consumer: Consumer, cursor: Cursor) -> None:
         group, entry_id = self._group, cursor.read_stream_id()
-        if not group.find(entry_id) or group.owner is not self.placeholder_consumer:
+        if (
+            not group.select_pending(entry_id)
+            or group.current_entry_owner is not self.placeholder_consumer
+        ):
             raise CorruptDataError(
                 "stream consumer has a pending entry that is missing from its group"
             )
         # Released entries are saved under a placeholder consumer, with a delivery time of 0.
         is_released = consumer.name == XNACK_PLACEHOLDER_CONSUMER and not group.delivered_at_ms
-        owner = group.released_owner if is_released else consumer
+        owner = group.xnack_placeholder if is_released else consumer
         self._stream.assign_pending(
             group, entry_id, owner, group.delivered_at_ms, group.delivery_count
         )
@@ -220,7 +231,7 @@ def encode_stream_chunks(
             stream.groups[name], compress, with_active_times=with_producers
         )
     if with_producers and stream.producers is not None:
-        yield _encode_producers(stream.producers, compress)
+        yield _encode_idempotent_producers(stream.producers, compress)
 
 
 def _encode_group_chunks(
@@ -234,9 +245,9 @@ def _encode_group_chunks(
         group.pending_count,
     )
     yield from map(encode_length, numbers)
-    yield from _encode_pending_chunks(group, None, _encode_delivery)
+    yield from _encode_pending_chunks(group, None, _encode_pending_entry)
     consumers = [group.consumers[name] for name in sorted(group.consumers)]
-    released_ids = group.released_ids()
+    released_ids = group.xnacked_ids()
     if released_ids and XNACK_PLACEHOLDER_CONSUMER not in group.consumers:
         consumers.append(Consumer(XNACK_PLACEHOLDER_CONSUMER, 0))
     yield encode_length(len(consumers))
@@ -258,18 +269,21 @@ def _encode_pending_chunks(
     start = 0
     while start <= LARGEST_ID:
         # Seek again for each piece, because other readers of the group move its cursor.
-        group.seek(start, LARGEST_ID, owner)
-        parts = [encode(group) for _ in islice(iter(group.step, False), _PENDING_ENTRIES_PER_CHUNK)]
-        start = group.pending_id + 1
+        group.seek_pending(start, LARGEST_ID, owner)
+        parts = [
+            encode(group)
+            for _ in islice(iter(group.next_pending, False), _PENDING_ENTRIES_PER_CHUNK)
+        ]
+        start = group.current_pending_id + 1
         yield b"".join(parts)
         if len(parts) < _PENDING_ENTRIES_PER_CHUNK:
             return
 
 
 def _encode_pending_id(group: ConsumerGroup) -> bytes:
-    return encode_stream_id(group.pending_id)
+    return encode_stream_id(group.current_pending_id)
 
 
-def _encode_delivery(group: ConsumerGroup) -> bytes:
+def _encode_pending_entry(group: ConsumerGroup) -> bytes:
     delivery = encode_milliseconds(group.delivered_at_ms) + encode_length(group.delivery_count)
-    return encode_stream_id(group.pending_id) + delivery
+    return encode_stream_id(group.current_pending_id) + delivery

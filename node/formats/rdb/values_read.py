@@ -18,7 +18,7 @@ from ...core import (
     StreamValue,
     ZSetValue,
     add_listpack,
-    load_scores,
+    load_members_with_scores,
 )
 from ...data.collection_limits import CollectionLimits
 from ...data.module_types import Value
@@ -29,7 +29,7 @@ from .arrays import read_array
 from .errors import CorruptDataError
 from .lengths import Cursor, IncrementalRead
 from .listpack import decode_listpack_untrusted
-from .modules import read_module
+from .modules import read_module_value
 from .streams import read_stream
 from .ziplist import decode_intset_untrusted, decode_ziplist_untrusted, decode_zipmap_untrusted
 
@@ -70,7 +70,7 @@ def _as_incremental_reader(
     def read(
         cursor: Cursor, type_number: int, limits: CollectionLimits
     ) -> IncrementalRead[LoadedValue]:
-        return cursor.read(lambda cursor: parse(cursor, type_number, limits))
+        return cursor.parse_when_available(lambda cursor: parse(cursor, type_number, limits))
 
     return read
 
@@ -78,7 +78,7 @@ def _as_incremental_reader(
 def _read_string(
     cursor: Cursor, type_number: int, limits: CollectionLimits
 ) -> IncrementalRead[LoadedValue]:
-    return cursor.read_any_string()
+    return cursor.read_string_of_any_length()
 
 
 # --- lists ---------------------------------------------------------------------------------------
@@ -88,14 +88,16 @@ def _read_list(
     cursor: Cursor, type_number: int, limits: CollectionLimits
 ) -> IncrementalRead[LoadedValue]:
     value = ListValue((), limits)
-    yield from cursor.read_string_groups((yield from cursor.read(Cursor.read_length)), value.extend)
+    yield from cursor.read_string_groups(
+        (yield from cursor.parse_when_available(Cursor.read_length)), value.extend
+    )
     return value if len(value) else None
 
 
 def _read_ziplist_list(
     cursor: Cursor, type_number: int, limits: CollectionLimits
 ) -> ListValue | None:
-    elements = elements_as_bytes(decode_ziplist_untrusted(cursor.string()))
+    elements = elements_as_bytes(decode_ziplist_untrusted(cursor.read_string()))
     return ListValue(elements, limits) if elements else None
 
 
@@ -103,17 +105,19 @@ def _read_quicklist(
     cursor: Cursor, type_number: int, limits: CollectionLimits
 ) -> IncrementalRead[LoadedValue]:
     value = ListValue((), limits)
-    for _ in range((yield from cursor.read(Cursor.read_length))):
+    for _ in range((yield from cursor.parse_when_available(Cursor.read_length))):
         if type_number == opcodes.LIST_QUICKLIST:
             value.extend(
-                elements_as_bytes(decode_ziplist_untrusted((yield from cursor.read_any_string())))
+                elements_as_bytes(
+                    decode_ziplist_untrusted((yield from cursor.read_string_of_any_length()))
+                )
             )
             continue
-        container = yield from cursor.read(Cursor.read_length)
-        if container not in (opcodes.NODE_PLAIN, opcodes.NODE_LISTPACK):
+        container = yield from cursor.parse_when_available(Cursor.read_length)
+        if container not in (opcodes.QUICKLIST_NODE_PLAIN, opcodes.QUICKLIST_NODE_LISTPACK):
             raise CorruptDataError(f"unknown kind {container} of a list node")
-        node = yield from cursor.read_any_string()
-        if container == opcodes.NODE_PLAIN:
+        node = yield from cursor.read_string_of_any_length()
+        if container == opcodes.QUICKLIST_NODE_PLAIN:
             if not node:
                 # Only oversized elements have a node of their own.
                 raise CorruptDataError("list has an empty node")
@@ -129,7 +133,7 @@ def _read_quicklist(
 def _read_set(
     cursor: Cursor, type_number: int, limits: CollectionLimits
 ) -> IncrementalRead[LoadedValue]:
-    count = yield from cursor.read(Cursor.read_length)
+    count = yield from cursor.parse_when_available(Cursor.read_length)
     may_fit = count <= max(limits.set_max_intset_entries, limits.set_max_listpack_entries)
     value = SetValue.from_members((), limits, None if may_fit else b"hashtable")
 
@@ -149,7 +153,7 @@ def _build_set(members: list[bytes], limits: CollectionLimits, encoding: bytes) 
 
 
 def _read_intset(cursor: Cursor, type_number: int, limits: CollectionLimits) -> SetValue | None:
-    members = [b"%d" % number for number in decode_intset_untrusted(cursor.string())]
+    members = [b"%d" % number for number in decode_intset_untrusted(cursor.read_string())]
     fits = len(members) <= limits.set_max_intset_entries
     return _build_set(members, limits, b"intset" if fits else b"hashtable")
 
@@ -157,7 +161,7 @@ def _read_intset(cursor: Cursor, type_number: int, limits: CollectionLimits) -> 
 def _read_listpack_set(
     cursor: Cursor, type_number: int, limits: CollectionLimits
 ) -> SetValue | None:
-    members = elements_as_bytes(decode_listpack_untrusted(cursor.string()))
+    members = elements_as_bytes(decode_listpack_untrusted(cursor.read_string()))
     fits = limits.has_listpack_sets and len(members) <= limits.set_max_listpack_entries
     return _build_set(members, limits, b"listpack" if fits else b"hashtable")
 
@@ -168,19 +172,19 @@ def _read_listpack_set(
 def _read_zset(
     cursor: Cursor, type_number: int, limits: CollectionLimits
 ) -> IncrementalRead[LoadedValue]:
-    count = yield from cursor.read(Cursor.read_length)
+    count = yield from cursor.parse_when_available(Cursor.read_length)
     read_score = Cursor.read_double if type_number == opcodes.ZSET_2 else _read_legacy_score
     value = ZSetValue(None, limits)
     while len(value) < count:
         if type_number == opcodes.ZSET_2:
-            cursor.place = load_scores(
-                value, cursor.data, cursor.place, cursor.end, count - len(value)
+            cursor.buffer_index = load_members_with_scores(
+                value, cursor.data, cursor.buffer_index, cursor.end, count - len(value)
             )
             if len(value) == count:
                 break
-        member = yield from cursor.read_any_string()
-        _add_score(value, member, (yield from cursor.read(read_score)))
-    value.settle()
+        member = yield from cursor.read_string_of_any_length()
+        _add_score(value, member, (yield from cursor.parse_when_available(read_score)))
+    value.choose_final_encoding()
     return value if len(value) else None
 
 
@@ -199,7 +203,7 @@ def _read_legacy_score(cursor: Cursor) -> float:
         return math.inf
     if size == _MINUS_INFINITY:
         return -math.inf
-    return _parse_score(cursor.take(size))
+    return _parse_score(cursor.read_bytes(size))
 
 
 def _parse_score(element: Element) -> float:
@@ -225,7 +229,7 @@ def _read_packed_zset(
 
 def _read_packed_elements(cursor: Cursor, is_ziplist: bool) -> list[Element]:
     decode = decode_ziplist_untrusted if is_ziplist else decode_listpack_untrusted
-    return decode(cursor.string())
+    return decode(cursor.read_string())
 
 
 # --- hashes --------------------------------------------------------------------------------------
@@ -240,7 +244,9 @@ def _read_hash(
         if not all(map(value.put, texts[::2], texts[1::2])):
             raise CorruptDataError(_DUPLICATE_FIELD_MESSAGE)
 
-    yield from cursor.read_string_groups((yield from cursor.read(Cursor.read_length)), add, 2)
+    yield from cursor.read_string_groups(
+        (yield from cursor.parse_when_available(Cursor.read_length)), add, 2
+    )
     return value or None
 
 
@@ -248,7 +254,7 @@ def _read_packed_hash(
     cursor: Cursor, type_number: int, limits: CollectionLimits
 ) -> HashValue | None:
     if type_number == opcodes.HASH_ZIPMAP:
-        elements = decode_zipmap_untrusted(cursor.string())
+        elements = decode_zipmap_untrusted(cursor.read_string())
     else:
         elements = _read_packed_elements(cursor, type_number == opcodes.HASH_ZIPLIST)
     if len(elements) & 1:
@@ -271,11 +277,11 @@ def _read_hash_with_ttls(
     cursor: Cursor, type_number: int, limits: CollectionLimits
 ) -> IncrementalRead[LoadedValue]:
     value, first_ms = HashValue(limits), 1
-    if type_number == opcodes.HASH_EXPIRING:
-        first_ms = yield from cursor.read(Cursor.read_milliseconds)
+    if type_number == opcodes.HASH_WITH_FIELD_TTLS:
+        first_ms = yield from cursor.parse_when_available(Cursor.read_milliseconds)
 
     def read_field(cursor: Cursor) -> None:
-        expiration, field, text = cursor.read_length(), cursor.string(), cursor.string()
+        expiration, field, text = cursor.read_length(), cursor.read_string(), cursor.read_string()
         _add_field(value, field, text, expiration + first_ms - 1 if expiration else None)
 
     yield from cursor.read_counted_items(read_field)
@@ -288,7 +294,11 @@ def _read_valkey_hash_with_ttls(
     value = HashValue(limits)
 
     def read_field(cursor: Cursor) -> None:
-        field, text, expire_at_ms = cursor.string(), cursor.string(), cursor.read_milliseconds()
+        field, text, expire_at_ms = (
+            cursor.read_string(),
+            cursor.read_string(),
+            cursor.read_milliseconds(),
+        )
         _add_field(
             value, field, text, None if expire_at_ms == opcodes.VALKEY_NO_TTL else expire_at_ms
         )
@@ -301,7 +311,7 @@ def _add_field(value: HashValue, field: bytes, text: bytes, expire_at_ms: int | 
     if not value.put(field, text):
         raise CorruptDataError(_DUPLICATE_FIELD_MESSAGE)
     if expire_at_ms is not None:
-        _expire_field(value, field, expire_at_ms)
+        _set_field_expiration(value, field, expire_at_ms)
 
 
 def _read_packed_hash_with_ttls(
@@ -310,7 +320,7 @@ def _read_packed_hash_with_ttls(
     if type_number == opcodes.HASH_LISTPACK_EXPIRING:
         # Skip the next expiration time, which is recomputed below.
         cursor.read_milliseconds()
-    elements = decode_listpack_untrusted(cursor.string())
+    elements = decode_listpack_untrusted(cursor.read_string())
     if len(elements) % 3:
         raise CorruptDataError("hash has a field without a value or a TTL")
     expirations: dict[bytes, int] = {}
@@ -323,14 +333,14 @@ def _read_packed_hash_with_ttls(
     value = _build_hash(elements_as_bytes(elements), limits, was_packed=True)
     if value is not None:
         for field, expire_at_ms in expirations.items():
-            _expire_field(value, field, expire_at_ms)
+            _set_field_expiration(value, field, expire_at_ms)
     return value
 
 
-def _expire_field(value: HashValue, field: bytes, expire_at_ms: int) -> None:
+def _set_field_expiration(value: HashValue, field: bytes, expire_at_ms: int) -> None:
     if not 0 <= expire_at_ms <= _MAX_FIELD_EXPIRE_AT_MS:
         raise CorruptDataError("hash has an invalid TTL")
-    value.expire_at(field, expire_at_ms)
+    value.expire_field_at(field, expire_at_ms)
 
 
 _READERS: Final[dict[int, _Reader]] = {
@@ -346,7 +356,7 @@ _READERS: Final[dict[int, _Reader]] = {
     opcodes.ZSET_ZIPLIST: _as_incremental_reader(_read_packed_zset),
     opcodes.HASH_ZIPLIST: _as_incremental_reader(_read_packed_hash),
     opcodes.LIST_QUICKLIST: _read_quicklist,
-    opcodes.MODULE_2: read_module,
+    opcodes.MODULE_2: read_module_value,
     opcodes.STREAM: read_stream,
     opcodes.HASH_LISTPACK: _as_incremental_reader(_read_packed_hash),
     opcodes.ZSET_LISTPACK: _as_incremental_reader(_read_packed_zset),
@@ -354,9 +364,9 @@ _READERS: Final[dict[int, _Reader]] = {
     opcodes.STREAM_2: read_stream,
     opcodes.SET_LISTPACK: _as_incremental_reader(_read_listpack_set),
     opcodes.STREAM_3: read_stream,
-    opcodes.HASH_EXPIRING_PRE_GA: _read_hash_with_ttls,
+    opcodes.HASH_WITH_FIELD_TTLS_PRE_GA: _read_hash_with_ttls,
     opcodes.HASH_LISTPACK_EXPIRING_PRE_GA: _as_incremental_reader(_read_packed_hash_with_ttls),
-    opcodes.HASH_EXPIRING: _read_hash_with_ttls,
+    opcodes.HASH_WITH_FIELD_TTLS: _read_hash_with_ttls,
     opcodes.HASH_LISTPACK_EXPIRING: _as_incremental_reader(_read_packed_hash_with_ttls),
     opcodes.STREAM_4: read_stream,
     opcodes.STREAM_5: read_stream,
@@ -364,4 +374,4 @@ _READERS: Final[dict[int, _Reader]] = {
 }
 _VALKEY_READERS: Final[dict[int, _Reader]] = {
     number: read for number, read in _READERS.items() if number <= opcodes.STREAM_3
-} | {opcodes.VALKEY_HASH_EXPIRING: _read_valkey_hash_with_ttls}
+} | {opcodes.VALKEY_HASH_WITH_FIELD_TTLS: _read_valkey_hash_with_ttls}

@@ -18,9 +18,9 @@ from ...core import (
     StreamValue,
     ZSetValue,
     encode_members,
+    encode_members_with_scores,
+    encode_quicklist_nodes,
     field_batch,
-    list_nodes,
-    save_scores,
 )
 from ...values.listpack import build_listpack, encode_element, encode_integer
 from ...values.numbers import format_double_for_listpack
@@ -28,13 +28,13 @@ from . import opcodes
 from .arrays import encode_array_chunks, is_array
 from .lengths import (
     ENCODE_CHUNK_BYTES,
-    core_string_encoding,
     encode_length,
     encode_milliseconds,
     encode_string,
     encode_string_chunks,
+    string_encoding_params,
 )
-from .listpack import encode_listpack_elements, split_listpacks
+from .listpack import encode_listpack_elements, pack_into_listpacks
 from .modules import encode_module_chunks
 from .streams import encode_stream_chunks
 from .ziplist import encode_intset
@@ -42,9 +42,9 @@ from .ziplist import encode_intset
 #: The maximum size of a list node, as with list-max-listpack-size -2.
 _LIST_NODE_MAX_BYTES: Final = 8192
 _NODES_PER_BATCH: Final = 4
-_PLAIN_NODE: Final = b"\x01"
-_PACKED_NODE: Final = b"\x02"
-_NO_TTL: Final = encode_integer(0)
+_QUICKLIST_PLAIN_MARKER: Final = b"\x01"
+_QUICKLIST_PACKED_MARKER: Final = b"\x02"
+_ENCODED_NO_FIELD_TTL: Final = encode_integer(0)
 
 #: A type number, and the pieces of the serialized value.
 EncodedBody = tuple[int, Iterable[bytes]]
@@ -59,15 +59,19 @@ class RdbDialect(Enum):
     @property
     def field_ttl_version(self) -> int:
         """The RDB version required for hashes with field TTLs."""
-        return opcodes.VALKEY_VERSION if self is RdbDialect.VALKEY else opcodes.FIELD_EXPIRY_VERSION
+        return (
+            opcodes.VALKEY_9_RDB_VERSION
+            if self is RdbDialect.VALKEY
+            else opcodes.FIELD_EXPIRY_VERSION
+        )
 
 
-def needs_field_expiry(value: object) -> bool:
+def has_hash_field_ttls(value: object) -> bool:
     """Return whether reading this value requires at least Redis 7.4 or Valkey 9."""
     return type(value) is HashValue and value.has_expiry
 
 
-def _has_producers(value: object, dialect: RdbDialect) -> bool:
+def _should_write_producers(value: object, dialect: RdbDialect) -> bool:
     """Return whether to write a stream with its producers, which Valkey doesn't support."""
     has_producers = type(value) is StreamValue and value.producers is not None
     return has_producers and dialect is RdbDialect.REDIS
@@ -75,11 +79,11 @@ def _has_producers(value: object, dialect: RdbDialect) -> bool:
 
 def required_rdb_version(value: object, dialect: RdbDialect) -> int:
     """Return the minimum RDB version required to read a value."""
-    if _has_producers(value, dialect):
+    if _should_write_producers(value, dialect):
         return opcodes.STREAM_PRODUCERS_VERSION
     if is_array(value) and dialect is RdbDialect.REDIS:
         return opcodes.ARRAY_VERSION
-    return dialect.field_ttl_version if needs_field_expiry(value) else opcodes.DEFAULT_RDB_VERSION
+    return dialect.field_ttl_version if has_hash_field_ttls(value) else opcodes.DEFAULT_RDB_VERSION
 
 
 def encode_body(value: object, compress: bool, dialect: RdbDialect) -> tuple[int, bytes]:
@@ -91,13 +95,13 @@ def encode_body(value: object, compress: bool, dialect: RdbDialect) -> tuple[int
 def encode_body_chunks(value: object, compress: bool, dialect: RdbDialect) -> EncodedBody:
     """Like `encode_body`, but encode lazily. The value must not change during iteration."""
     if dialect is RdbDialect.VALKEY and type(value) is HashValue and value.has_expiry:
-        return opcodes.VALKEY_HASH_EXPIRING, _encode_fields_with_ttls(value, compress, None)
-    if _has_producers(value, dialect):
+        return opcodes.VALKEY_HASH_WITH_FIELD_TTLS, _encode_fields_with_ttls(value, compress, None)
+    if _should_write_producers(value, dialect):
         assert isinstance(value, StreamValue)
         return opcodes.STREAM_4, encode_stream_chunks(value, compress, with_producers=True)
     if is_array(value) and dialect is RdbDialect.REDIS:
         return opcodes.ARRAY, encode_array_chunks(value, compress)
-    return _WRITERS.get(type(value), _encode_module)(value, compress)
+    return _ENCODER_BY_VALUE_TYPE.get(type(value), _encode_module)(value, compress)
 
 
 def _encode_module(value: Any, compress: bool) -> EncodedBody:
@@ -122,18 +126,18 @@ def _encode_list_chunks(value: ListValue, compress: bool) -> Iterator[bytes]:
     yield encode_length(count)
     for batch in [nodes] if count == len(nodes) else _list_node_batches(value):
         for is_plain, text in batch:
-            yield _PLAIN_NODE if is_plain else _PACKED_NODE
+            yield _QUICKLIST_PLAIN_MARKER if is_plain else _QUICKLIST_PACKED_MARKER
             yield from encode_string_chunks(text, compress)
 
 
 def _list_node_batches(value: ListValue) -> Iterator[list[tuple[bool, bytes]]]:
     start = 0
-    while found := list_nodes(value, _LIST_NODE_MAX_BYTES, start, _NODES_PER_BATCH):
+    while found := encode_quicklist_nodes(value, _LIST_NODE_MAX_BYTES, start, _NODES_PER_BATCH):
         nodes, start = found
         yield nodes
         if not start:
             return
-    yield list(split_listpacks(value, _LIST_NODE_MAX_BYTES))
+    yield list(pack_into_listpacks(value, _LIST_NODE_MAX_BYTES))
 
 
 def _encode_member_chunks(
@@ -142,7 +146,7 @@ def _encode_member_chunks(
     yield encode_length(len(value))
     start = 0
     while True:
-        chunk, start = join(value, *core_string_encoding(compress), start, ENCODE_CHUNK_BYTES)
+        chunk, start = join(value, *string_encoding_params(compress), start, ENCODE_CHUNK_BYTES)
         yield chunk
         if not start:
             return
@@ -164,14 +168,14 @@ def _encode_zset(value: ZSetValue, compress: bool) -> EncodedBody:
             encode_string(build_listpack(encode_listpack_elements(texts)), compress)
         ]
     # Highest score first, which Redis loads fastest.
-    return opcodes.ZSET_2, _encode_member_chunks(save_scores, value, compress)
+    return opcodes.ZSET_2, _encode_member_chunks(encode_members_with_scores, value, compress)
 
 
 def _encode_hash(value: HashValue, compress: bool) -> EncodedBody:
     if value.has_expiry:
         return _encode_hash_with_ttls(value, compress)
     if value.is_compact:
-        body = build_listpack(encode_listpack_elements(value.texts()))
+        body = build_listpack(encode_listpack_elements(value.flat_fields_and_values()))
         return opcodes.HASH_LISTPACK, [encode_string(body, compress)]
     return opcodes.HASH, _encode_member_chunks(encode_members, value, compress)
 
@@ -190,10 +194,12 @@ def _encode_hash_with_ttls(value: HashValue, compress: bool) -> EncodedBody:
         for at_ms, field, text in entries:
             elements.append(encode_element(field))
             elements.append(encode_element(text))
-            elements.append(_NO_TTL if at_ms == endless else encode_integer(at_ms))
+            elements.append(_ENCODED_NO_FIELD_TTL if at_ms == endless else encode_integer(at_ms))
         body = encode_string(build_listpack(elements), compress)
         return opcodes.HASH_LISTPACK_EXPIRING, [head, body]
-    return opcodes.HASH_EXPIRING, chain([head], _encode_fields_with_ttls(value, compress, first_ms))
+    return opcodes.HASH_WITH_FIELD_TTLS, chain(
+        [head], _encode_fields_with_ttls(value, compress, first_ms)
+    )
 
 
 def _encode_fields_with_ttls(
@@ -222,7 +228,7 @@ def _encode_stream(value: StreamValue, compress: bool) -> EncodedBody:
     return opcodes.STREAM_2, encode_stream_chunks(value, compress)
 
 
-_WRITERS: Final[dict[type, Callable[[Any, bool], EncodedBody]]] = {
+_ENCODER_BY_VALUE_TYPE: Final[dict[type, Callable[[Any, bool], EncodedBody]]] = {
     bytes: _encode_string_value,
     bytearray: _encode_string_value,
     ListValue: _encode_list,

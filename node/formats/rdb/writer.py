@@ -10,19 +10,19 @@ from typing import Final
 
 from attrs import frozen
 
-from ...core import FREQUENCY as ACCESS_FREQUENCY
-from ...core import IDLE_TIME_ONLY
+from ...core import TRACK_FREQUENCY as ACCESS_FREQUENCY
+from ...core import TRACK_IDLE_TIME_ONLY
 from ...core import checksum as crc
-from ...core.store.saving import Item, Texts
+from ...core.store.saving import LongStringEncoder, SnapshotItem
 from ...data.database import Database
 from ...data.keyspace import Keyspace
 from ...data.module_types import is_type_defined
 from ...version import REDIS_VERSION
 from . import opcodes
-from .arrays import ARRAY_TYPE
+from .arrays import ARRAY_TYPE_NAME
 from .layout import encode_dataset
-from .lengths import core_string_encoding, encode_length, encode_milliseconds, encode_string
-from .metadata import metadata_fields
+from .lengths import encode_length, encode_milliseconds, encode_string, string_encoding_params
+from .metadata import metadata_aux_fields
 from .values_write import RdbDialect, encode_body_chunks, required_rdb_version
 
 #: The names of Clustrio-specific AUX fields.
@@ -37,7 +37,7 @@ class RdbMetadata:
 
     created_s: int = 0
     used_memory_bytes: int = 0
-    version: bytes = REDIS_VERSION.encode()
+    redis_version: bytes = REDIS_VERSION.encode()
     #: The replication ID and offset, for a partial resync after a restart.
     replication_id: bytes | None = None
     replication_offset: int = 0
@@ -49,12 +49,12 @@ class RdbMetadata:
     #: The records of the node's durable shard up to this offset, one per line.
     shard_records: bytes | None = None
     #: The data history of a cluster node.
-    history: bytes | None = None
+    data_history: bytes | None = None
 
     def aux_fields(self) -> list[tuple[bytes, bytes]]:
         """Return the names and values of the AUX fields, in the same order as Redis."""
         fields = [
-            (b"redis-ver", self.version),
+            (b"redis-ver", self.redis_version),
             (b"redis-bits", b"64"),
             (b"ctime", b"%d" % self.created_s),
             (b"used-mem", b"%d" % self.used_memory_bytes),
@@ -70,8 +70,8 @@ class RdbMetadata:
             fields.append((NODE_ID_AUX_FIELD, self.node_id))
         if self.shard_records is not None:
             fields.append((SHARD_RECORDS_AUX_FIELD, self.shard_records))
-        if self.history is not None:
-            fields.append((HISTORY_AUX_FIELD, self.history))
+        if self.data_history is not None:
+            fields.append((HISTORY_AUX_FIELD, self.data_history))
         return fields
 
 
@@ -89,44 +89,44 @@ class RdbLayout:
     ) -> None:
         self._metadata, self._functions = metadata, functions
         self._dialect, self._compress, self._has_checksum = dialect, compress, checksum
-        self.texts: Texts | None = core_string_encoding(compress)
+        self.string_encoding: LongStringEncoder | None = string_encoding_params(compress)
         self._version = opcodes.DEFAULT_RDB_VERSION
         self._checksum = 0
 
-    def needs_value_scan(self, database: Database) -> bool:
+    def version_depends_on_values(self, database: Database) -> bool:
         """Return whether the database may contain a value that needs a newer RDB version."""
         limits = database.limits
-        return bool(limits.has_field_ttls or limits.producers or is_type_defined(ARRAY_TYPE))
+        return bool(limits.has_field_ttls or limits.producers or is_type_defined(ARRAY_TYPE_NAME))
 
-    def inspect_value(self, value: object) -> None:
+    def raise_version_for_value(self, value: object) -> None:
         """Increase the RDB version if the value requires it."""
         self._version = max(self._version, required_rdb_version(value, self._dialect))
 
-    def signature(self) -> bytes:
+    def encode_signature(self) -> bytes:
         """Return the header, which contains the format and its version."""
-        return opcodes.write_header(self._version)
+        return opcodes.encode_header(self._version)
 
-    def head(self, databases: Sequence[Database]) -> bytes:
+    def encode_metadata_and_functions(self, databases: Sequence[Database]) -> bytes:
         """Encode the node's metadata, the extensions' metadata and the function libraries."""
         compress = self._compress
         parts = [
             b"%c%b%b" % (opcodes.AUX, encode_string(name, compress), encode_string(text, compress))
-            for name, text in (*self._metadata.aux_fields(), *metadata_fields(databases))
+            for name, text in (*self._metadata.aux_fields(), *metadata_aux_fields(databases))
         ]
         for code in self._functions:
             parts.append(b"%c%b" % (opcodes.FUNCTION, encode_string(code, compress)))
         return b"".join(parts)
 
-    def select(self, index: int) -> bytes:
+    def encode_select_db(self, index: int) -> bytes:
         """Encode the selection of a database."""
         return b"%c%b" % (opcodes.SELECT_DATABASE, encode_length(index))
 
-    def sizes(self, keys: int, volatile_keys: int) -> bytes:
+    def encode_size_hint(self, keys: int, volatile_keys: int) -> bytes:
         """Encode the key counts, which Redis only uses to presize its hash tables."""
         numbers = encode_length(keys), encode_length(min(keys, volatile_keys))
         return b"%c%b%b" % (opcodes.RESIZE_DATABASE, *numbers)
 
-    def encode_key_chunks(self, database: Database, item: Item) -> Iterable[bytes]:
+    def encode_key_chunks(self, database: Database, item: SnapshotItem) -> Iterable[bytes]:
         """Encode a key with its value, expiration time and access statistics."""
         key, value, expire_at_ms = item
         head = (
@@ -136,24 +136,24 @@ class RdbLayout:
         )
         if database.access_metric == ACCESS_FREQUENCY:
             head += bytes((opcodes.FREQUENCY, database.frequency(key)))
-        elif database.access_metric != IDLE_TIME_ONLY:
+        elif database.access_metric != TRACK_IDLE_TIME_ONLY:
             head += b"%c%b" % (opcodes.IDLE, encode_length(database.idle_s(key)))
         type_number, body = encode_body_chunks(value, self._compress, self._dialect)
         return chain([b"%b%c%b" % (head, type_number, encode_string(key, self._compress))], body)
 
-    def record_written(self, chunk: bytes) -> None:
+    def update_checksum(self, chunk: bytes) -> None:
         """Add a piece to the checksum."""
         if self._has_checksum:
             self._checksum = crc(chunk, self._checksum)
 
-    def end(self) -> bytes:
+    def encode_trailer(self) -> bytes:
         """Return the EOF opcode and the checksum."""
-        last = bytes((opcodes.END,))
-        self.record_written(last)
+        last = bytes((opcodes.EOF,))
+        self.update_checksum(last)
         return last + self._checksum.to_bytes(opcodes.CHECKSUM_BYTES, "little")
 
 
-def write_snapshot(
+def encode_snapshot_chunks(
     keyspace: Keyspace,
     metadata: RdbMetadata,
     *,

@@ -14,7 +14,7 @@ _FOUR_BYTE_LENGTH_MARKER: Final = 0xFE
 #: Maps an encoding byte to the size of the signed integer that follows.
 _INTEGER_SIZES: Final = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}
 _IMMEDIATE_INTEGER_ENCODINGS: Final = range(0xF1, 0xFE)
-_LONG_STRING: Final = 0x80
+_STRING_WITH_32_BIT_LENGTH: Final = 0x80
 
 _INTSET_HEADER: Final = Struct("<II")
 _INTSET_FORMAT_BY_WIDTH: Final = {2: "h", 4: "i", 8: "q"}
@@ -57,9 +57,9 @@ def _decode_element(data: bytes, index: int, end: int) -> tuple[Element, int]:
     kind = data[index]
     if kind < 0x40:
         start, size = index + 1, kind
-    elif kind < _LONG_STRING:
+    elif kind < _STRING_WITH_32_BIT_LENGTH:
         start, size = index + 2, (kind & 0x3F) << 8 | data[index + 1]
-    elif kind == _LONG_STRING:
+    elif kind == _STRING_WITH_32_BIT_LENGTH:
         start, size = index + 5, int.from_bytes(data[index + 1 : index + 5], "big")
     elif kind in _IMMEDIATE_INTEGER_ENCODINGS:
         return kind - 0xF1, index + 1

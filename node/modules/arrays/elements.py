@@ -16,7 +16,7 @@ MAX_ARRAY_LENGTH: Final = (1 << 64) - 1
 PAGE_MAX_ELEMENTS: Final = 512
 #: Object overhead per array, per page and per element, excluding the values themselves.
 _ARRAY_BYTES, _PAGE_BYTES, _ELEMENT_BYTES = 280, 200, 60
-_FIRST: Final = itemgetter(0)
+_GET_FIRST_INDEX: Final = itemgetter(0)
 
 
 def parse_index(arg: bytes, end: int = MAX_ARRAY_LENGTH) -> int:
@@ -34,36 +34,36 @@ class Array(Value, name="red-array", shown_as=("array", "sliced-array")):
     corresponding values. Gaps of any length therefore use no memory.
     """
 
-    __slots__ = ("_indexes", "_value_bytes", "_values", "count", "cursor")
+    __slots__ = ("_index_pages", "_value_bytes", "_value_pages", "count", "next_insert_index")
 
     def __init__(self) -> None:
-        self._indexes: list[array[int]] = []
-        self._values: list[list[bytes]] = []
+        self._index_pages: list[array[int]] = []
+        self._value_pages: list[list[bytes]] = []
         self._value_bytes = 0
         self.count = 0
         #: The index that ARINSERT writes to next, or END if there is no room left.
-        self.cursor = 0
+        self.next_insert_index = 0
 
     @property
     def length(self) -> int:
         """The highest index, plus one."""
-        return self._indexes[-1][-1] + 1 if self.count else 0
+        return self._index_pages[-1][-1] + 1 if self.count else 0
 
     @property
     def page_count(self) -> int:
-        return len(self._indexes)
+        return len(self._index_pages)
 
     def _page_of(self, index: int) -> int:
-        return bisect_right(self._indexes, index, 1, key=_FIRST) - 1
+        return bisect_right(self._index_pages, index, 1, key=_GET_FIRST_INDEX) - 1
 
     def get(self, index: int) -> bytes | None:
         """Return the value at an index, or None if it is empty."""
         if not self.count:
             return None
         page = self._page_of(index)
-        indexes = self._indexes[page]
+        indexes = self._index_pages[page]
         position = bisect_right(indexes, index) - 1
-        return self._values[page][position] if indexes[position] == index else None
+        return self._value_pages[page][position] if indexes[position] == index else None
 
     def items_in_range(self, start: int, end: int) -> Iterator[tuple[int, bytes]]:
         """Yield the elements from `start` to `end` inclusive, in reverse if `end` is lower."""
@@ -71,50 +71,52 @@ class Array(Value, name="red-array", shown_as=("array", "sliced-array")):
             return
         first, last, step = (start, end, 1) if start <= end else (end, start, -1)
         for page in range(self._page_of(first), self._page_of(last) + 1)[::step]:
-            indexes = self._indexes[page]
+            indexes = self._index_pages[page]
             part = slice(bisect_left(indexes, first), bisect_right(indexes, last))
-            yield from zip(indexes[part][::step], self._values[page][part][::step], strict=True)
+            yield from zip(
+                indexes[part][::step], self._value_pages[page][part][::step], strict=True
+            )
 
-    def put(self, first: int, texts: Sequence[bytes]) -> int:
+    def set_consecutive(self, first: int, texts: Sequence[bytes]) -> int:
         """Store values at consecutive indexes and return how many of them were empty."""
-        return len(texts) - self.replace(first, first + len(texts) - 1, texts)
+        return len(texts) - self.replace_range(first, first + len(texts) - 1, texts)
 
-    def replace(self, first: int, last: int, new: Sequence[bytes] = ()) -> int:
+    def replace_range(self, first: int, last: int, new: Sequence[bytes] = ()) -> int:
         """Replace a range with values stored from its start. Return the number removed."""
         if not self.count:
-            self._indexes, self._values = [array("Q")], [[]]
+            self._index_pages, self._value_pages = [array("Q")], [[]]
         low, high = self._page_of(first), self._page_of(last)
-        indexes, texts = self._indexes[low], self._values[low]
+        indexes, texts = self._index_pages[low], self._value_pages[low]
         for page in range(low + 1, high + 1):
-            indexes += self._indexes[page]
-            texts += self._values[page]
+            indexes += self._index_pages[page]
+            texts += self._value_pages[page]
         part = slice(bisect_left(indexes, first), bisect_right(indexes, last))
         removed = texts[part]
         indexes[part], texts[part] = array("Q", range(first, first + len(new))), new
         if high > low or not 0 < len(texts) <= PAGE_MAX_ELEMENTS:
-            self._set_pages(slice(low, high + 1), indexes, texts)
+            self._replace_pages(slice(low, high + 1), indexes, texts)
         self.count += len(new) - len(removed)
         self._value_bytes += sum(map(len, new)) - sum(map(len, removed))
         return len(removed)
 
-    def _set_pages(self, pages: slice, indexes: "array[int]", texts: list[bytes]) -> None:
+    def _replace_pages(self, pages: slice, indexes: "array[int]", texts: list[bytes]) -> None:
         """Replace the given pages with the elements, split evenly into as many as needed."""
         count = -(-len(texts) // PAGE_MAX_ELEMENTS)
         parts = [
             slice(len(texts) * n // count, len(texts) * (n + 1) // count) for n in range(count)
         ]
-        self._indexes[pages] = [indexes[part] for part in parts]
-        self._values[pages] = [texts[part] for part in parts]
+        self._index_pages[pages] = [indexes[part] for part in parts]
+        self._value_pages[pages] = [texts[part] for part in parts]
 
     def save(self) -> Iterator[int | bytes]:
         # `formats/rdb/arrays.py` converts these parts to the Redis format.
-        yield self.cursor
+        yield self.next_insert_index
         yield from chain.from_iterable(self.items_in_range(0, MAX_ARRAY_LENGTH))
 
     @classmethod
     def load(cls, parts: SavedParts, version: int) -> "Array":
         self = cls()
-        self.cursor = parts.uint64()
+        self.next_insert_index = parts.uint64()
         if version:
             raise ValueError("unsupported encoding version")
         while page := [*islice(parts, 2 * PAGE_MAX_ELEMENTS)]:
@@ -124,8 +126,8 @@ class Array(Value, name="red-array", shown_as=("array", "sliced-array")):
             ordered = chain([self.length - 1], indexes, [MAX_ARRAY_LENGTH])
             if any(one >= following for one, following in pairwise(ordered)):
                 raise ValueError("an invalid index, or one in the wrong order")
-            self._indexes.append(indexes)
-            self._values.append(texts)
+            self._index_pages.append(indexes)
+            self._value_pages.append(texts)
             self.count += len(texts)
             self._value_bytes += sum(map(len, texts))
         if not self.count:

@@ -18,7 +18,7 @@ from .elements import MAX_ARRAY_LENGTH, PAGE_MAX_ELEMENTS, Array, parse_index
 
 SYNTAX_ERROR_MESSAGE: Final = "syntax error"
 #: Limits the range of ARGETRANGE, whose reply includes an item for every empty index.
-_RANGE_MAX: Final = 1_000_000
+_ARGETRANGE_LENGTH_MAX: Final = 1_000_000
 
 
 def elements_in_range(key: Key[Array], start: int, end: int) -> Iterable[tuple[int, bytes]]:
@@ -54,8 +54,8 @@ def get_range(key: Key[Array], start_word: bytes, end_word: bytes) -> RawReply:
     """Returns the values in a range, with nulls for empty indexes."""
     start, end = parse_index(start_word), parse_index(end_word)
     elements, count = elements_in_range(key, start, end), abs(end - start) + 1
-    if count > _RANGE_MAX:
-        raise Error(f"range exceeds maximum of {_RANGE_MAX} items")
+    if count > _ARGETRANGE_LENGTH_MAX:
+        raise Error(f"range exceeds maximum of {_ARGETRANGE_LENGTH_MAX} items")
     null = b"$-1\r\n" if resp_version() == 2 else b"_\r\n"
     budget().check(count * len(null))
     parts, done = [b"*%d\r\n" % count], 0
@@ -97,7 +97,9 @@ def last_items(key: Key[Array], count_word: bytes, *options: bytes) -> list[byte
     found = key.value
     if found is None:
         return []
-    indexes = range(found.cursor - 1, found.cursor - 1 - min(count, found.count), -1)
+    indexes = range(
+        found.next_insert_index - 1, found.next_insert_index - 1 - min(count, found.count), -1
+    )
     # Wrap around from index 0 to the end, as in a ring buffer.
     length = found.length
     texts = [found.get(index if index >= 0 else index + length) for index in indexes]
@@ -121,7 +123,7 @@ def next_insert_index(found: Array | None) -> int | None:
     """Returns the next index that ARINSERT will use, or null if there is none."""
     if found is None:
         return 0
-    return None if found.cursor == MAX_ARRAY_LENGTH else found.cursor
+    return None if found.next_insert_index == MAX_ARRAY_LENGTH else found.next_insert_index
 
 
 @command("ARINFO key [FULL]", "readonly", complexity="O(1)")
@@ -137,7 +139,7 @@ def info(key: Key[Array], *options: bytes) -> dict[str, Any]:
     properties: dict[str, Any] = {
         "count": found.count,
         "len": found.length,
-        "next-insert-index": found.cursor % MAX_ARRAY_LENGTH,
+        "next-insert-index": found.next_insert_index % MAX_ARRAY_LENGTH,
         "slices": pages,
         "directory-size": pages,
         "super-dir-entries": 0,

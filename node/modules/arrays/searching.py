@@ -87,9 +87,9 @@ def aggregate(key: Key[Array], start: bytes, end: bytes, *args: bytes) -> Any:
 _Predicate = Callable[[bytes], object]
 _PREDICATES_MAX: Final = 250
 #: The number of bytes that a simple predicate scans per budget step.
-_BYTES_SCANNED_PER_STEP: Final = 1024
+_SCAN_BYTES_PER_BUDGET_STEP: Final = 1024
 _REGEX_MAX_BYTES: Final = 2048
-_ESCAPE: Final = re.compile(rb"\\(.)", re.DOTALL)
+_REGEX_ESCAPE_PATTERN: Final = re.compile(rb"\\(.)", re.DOTALL)
 #: Maps prefixes of RE2's error messages to the equivalent Redis messages.
 _REDIS_MESSAGE_BY_RE2_ERROR: Final = {
     "missing )": "Missing ')'",
@@ -112,7 +112,7 @@ def _substring_predicate(expected: bytes, ignores_case: bool) -> _Predicate:
     return (lambda text: lower in text.lower()) if ignores_case else lambda text: expected in text
 
 
-def _translate_escape(escape: re.Match[bytes]) -> bytes:
+def _translate_regex_escape(escape: re.Match[bytes]) -> bytes:
     if escape[1] in b"123456789":
         raise Error("regular expression backreferences are not supported")
     # `\<` and `\>` match the start and end of a word.
@@ -131,7 +131,7 @@ def _regex_predicate(pattern: bytes, ignores_case: bool) -> _Predicate:
     options.dot_nl, options.never_capture, options.log_errors = True, True, False
     options.max_mem = 1 << 20
     try:
-        compiled = re2.compile(_ESCAPE.sub(_translate_escape, pattern), options)
+        compiled = re2.compile(_REGEX_ESCAPE_PATTERN.sub(_translate_regex_escape, pattern), options)
     except re2.error as failure:
         problem = failure.args[0].decode("latin-1")
         known = (
@@ -172,31 +172,31 @@ class _GrepQuery:
     """The ARGREP arguments after the range: predicates and options, in any order."""
 
     def __init__(self, args: Iterable[bytes]) -> None:
-        self.combine: Callable[[Iterable[object]], bool] = any
+        self.combine_predicates: Callable[[Iterable[object]], bool] = any
         self.limit: int | None = None
-        self._spend = budget().spend
+        self._spend_budget = budget().spend
         self.flags: set[bytes] = set()
         self._patterns: list[tuple[bytes, bytes]] = []
         rest = iter(args)
         for arg in map(bytes.upper, rest):
             if arg in (b"AND", b"OR"):
-                self.combine = all if arg == b"AND" else any
+                self.combine_predicates = all if arg == b"AND" else any
             elif arg in (b"WITHVALUES", b"NOCASE"):
                 self.flags.add(arg)
             else:
-                self._take(arg, next(rest, None))
+                self._parse_option(arg, next(rest, None))
         if not self._patterns:
             raise Error(SYNTAX_ERROR_MESSAGE)
-        self.tests = [
+        self.predicates = [
             _PREDICATE_FACTORIES[kind](each, b"NOCASE" in self.flags)
             for kind, each in self._patterns
         ]
 
-    def accepts(self, text: bytes) -> bool:
-        self._spend(len(self.tests) * (1 + len(text) / _BYTES_SCANNED_PER_STEP))
-        return self.combine(test(text) for test in self.tests)
+    def matches_value(self, text: bytes) -> bool:
+        self._spend_budget(len(self.predicates) * (1 + len(text) / _SCAN_BYTES_PER_BUDGET_STEP))
+        return self.combine_predicates(test(text) for test in self.predicates)
 
-    def _take(self, name: bytes, value: bytes | None) -> None:
+    def _parse_option(self, name: bytes, value: bytes | None) -> None:
         if value is None or name not in (*_PREDICATE_FACTORIES, b"LIMIT"):
             raise Error(SYNTAX_ERROR_MESSAGE)
         if name == b"LIMIT":
@@ -229,6 +229,6 @@ def search(key: Key[Array], start: bytes, end: bytes, *args: bytes) -> list[Any]
     matches = (
         (index, text) if b"WITHVALUES" in query.flags else index
         for index, text in found.items_in_range(*ends)
-        if query.accepts(text)
+        if query.matches_value(text)
     )
     return [*islice(matches, query.limit)]

@@ -12,7 +12,7 @@ def set_consecutive(key: Key[Array], index: bytes, *texts: bytes) -> int:
     first = parse_index(index)
     if first + len(texts) > MAX_ARRAY_LENGTH:
         raise Error("array index overflow")
-    return key.value_or_new().put(first, texts)
+    return key.value_or_new().set_consecutive(first, texts)
 
 
 @command(
@@ -26,7 +26,10 @@ def set_many(key: Key[Array], *args: bytes) -> int:
         raise wrong_arity("armset")
     indexes = [*map(parse_index, args[::2])]
     found = key.value_or_new()
-    return sum(found.put(index, [text]) for index, text in zip(indexes, args[1::2], strict=True))
+    return sum(
+        found.set_consecutive(index, [text])
+        for index, text in zip(indexes, args[1::2], strict=True)
+    )
 
 
 @command("ARDEL key index:integer...", "write fast", complexity="O(N), N indexes")
@@ -52,7 +55,7 @@ def _delete(key: Key[Array], ranges: Iterable[tuple[int, int]]) -> int:
     found = key.value
     if found is None:
         return unchanged(0)
-    count = sum(found.replace(min(ends), max(ends)) for ends in ranges)
+    count = sum(found.replace_range(min(ends), max(ends)) for ends in ranges)
     if not found.count:
         key.delete_after_last_element()
     return count or unchanged(0)
@@ -64,11 +67,11 @@ def _delete(key: Key[Array], ranges: Iterable[tuple[int, int]]) -> int:
 @command("ARINSERT key value...", "write denyoom fast", complexity="O(N), N values")
 def insert(found: Array, *texts: bytes) -> int:
     """Stores values at the cursor, advances it, and returns the last index written."""
-    if found.cursor + len(texts) > MAX_ARRAY_LENGTH:
+    if found.next_insert_index + len(texts) > MAX_ARRAY_LENGTH:
         raise Error("insert index overflow")
-    found.put(found.cursor, texts)
-    found.cursor += len(texts)
-    return found.cursor - 1
+    found.set_consecutive(found.next_insert_index, texts)
+    found.next_insert_index += len(texts)
+    return found.next_insert_index - 1
 
 
 @command("ARSEEK key index:integer", "write fast", complexity="O(1)")
@@ -77,7 +80,7 @@ def seek(key: Key[Array], index: bytes) -> int:
     cursor, found = parse_index(index, MAX_ARRAY_LENGTH + 1), key.value
     if found is None:
         return unchanged(0)
-    found.cursor = cursor
+    found.next_insert_index = cursor
     return 1
 
 
@@ -94,17 +97,17 @@ def insert_in_ring(key: Key[Array], size_word: bytes, *texts: bytes) -> int:
     if size < 1:
         raise Error("size must be positive")
     found = key.value_or_new()
-    has_wrapped = 0 < found.cursor < found.length
+    has_wrapped = 0 < found.next_insert_index < found.length
     if size < found.length or (size > found.length and has_wrapped):
         _resize_ring(found, size)
     # Earlier values would be overwritten immediately.
     kept = texts[-size:]
-    first = (found.cursor + len(texts) - len(kept)) % size
-    found.put(first, kept[: size - first])
+    first = (found.next_insert_index + len(texts) - len(kept)) % size
+    found.set_consecutive(first, kept[: size - first])
     if len(kept) > size - first:
-        found.put(0, kept[size - first :])
+        found.set_consecutive(0, kept[size - first :])
     last = (first + len(kept) - 1) % size
-    found.cursor = last + 1
+    found.next_insert_index = last + 1
     return last
 
 
@@ -114,11 +117,11 @@ def _resize_ring(found: Array, size: int) -> None:
     The oldest remaining element moves to index 0.
     """
     length, texts = found.length, list[bytes]()
-    newest = (found.cursor - 1) % length
+    newest = (found.next_insert_index - 1) % length
     for back in range(min(size, length)):
         text = found.get((newest - back) % length)
         if text is None:
             break
         texts.append(text)
-    found.replace(0, length - 1, texts[::-1])
-    found.cursor = len(texts)
+    found.replace_range(0, length - 1, texts[::-1])
+    found.next_insert_index = len(texts)

@@ -14,23 +14,23 @@ from attrs import frozen
 from ....extension import Error, budget
 
 #: Called with the current value and the whole document. Conditions may return a bool.
-Operand = Callable[[Any, Any], Any]
+OperandEvaluator = Callable[[Any, Any], Any]
 #: Sentinel for an operand that has no value. It is only equal to itself.
 _NO_VALUE: Final = object()
 #: Longer patterns never match.
 _PATTERN_MAX_LENGTH: Final = 1000
 #: The number of characters compared per budget step.
-_CHARS_COMPARED_PER_STEP: Final = 4096
+_CHARS_PER_BUDGET_STEP: Final = 4096
 #: RE2 rejects programs of about this many instructions, but only after compiling them.
-_PROGRAM_SIZE_MAX: Final = 500_000
+_REGEX_PROGRAM_SIZE_MAX: Final = 500_000
 
 
 def _charge_for_comparison(value: Any) -> None:
     """Charge the budget for comparing a container's children or a long string."""
     if type(value) is dict or type(value) is list:
         budget().spend(len(value))
-    elif type(value) is str and len(value) > _CHARS_COMPARED_PER_STEP:
-        budget().spend(len(value) / _CHARS_COMPARED_PER_STEP)
+    elif type(value) is str and len(value) > _CHARS_PER_BUDGET_STEP:
+        budget().spend(len(value) / _CHARS_PER_BUDGET_STEP)
 
 
 def json_equal(one: Any, other: Any) -> bool:
@@ -70,7 +70,7 @@ def _compile_pattern(text: str) -> tuple[Any, int]:
     try:
         compiled = re2.compile(text, options)
     except re2.error as failure:
-        return None, _PROGRAM_SIZE_MAX if "too large" in str(failure) else len(text)
+        return None, _REGEX_PROGRAM_SIZE_MAX if "too large" in str(failure) else len(text)
     return compiled, compiled.programsize
 
 
@@ -97,7 +97,7 @@ COMPARISONS: Final[Mapping[str, Callable[[Any, Any], bool]]] = {
 }
 
 
-def make_comparison(left: Operand, sign: str, right: Operand) -> Operand:
+def make_comparison(left: OperandEvaluator, sign: str, right: OperandEvaluator) -> OperandEvaluator:
     """Build the operand for a comparison such as `left < right`."""
     if sign == "!=":
         return make_negation(make_comparison(left, "==", right))
@@ -115,7 +115,7 @@ def make_comparison(left: Operand, sign: str, right: Operand) -> Operand:
     return compare
 
 
-def make_negation(operand: Operand) -> Operand:
+def make_negation(operand: OperandEvaluator) -> OperandEvaluator:
     """Build the operand for `!operand`."""
     return lambda value, document: () if operand(value, document) else (True,)
 
@@ -129,33 +129,45 @@ class FilterFunction:
     operand_count: int
     accepts_multiple_matches: bool
     #: Whether the result is a condition. Other results must be used in a comparison.
-    is_condition: bool
+    returns_boolean: bool
 
 
-def _length(found: Sequence[Any]) -> Sequence[int]:
+def _length_function(found: Sequence[Any]) -> Sequence[int]:
     return [len(value) for value in found if type(value) in (str, list, dict)]
 
 
-def _for_any_pair(predicate: Callable[[Any, Any], bool]) -> Callable[..., Any]:
+def _match_any_text_pattern_pair(predicate: Callable[[Any, Any], bool]) -> Callable[..., Any]:
     return lambda texts, patterns: any(predicate(one, each) for one in texts for each in patterns)
 
 
-def _count(found: Sequence[Any]) -> Sequence[int]:
+def _count_function(found: Sequence[Any]) -> Sequence[int]:
     return (len(found),)
 
 
-def _single_value(found: Sequence[Any]) -> Sequence[Any]:
+def _value_function(found: Sequence[Any]) -> Sequence[Any]:
     return found if len(found) == 1 else ()
 
 
 FILTER_FUNCTIONS: Final[Mapping[str, FilterFunction]] = {
-    "length": FilterFunction(_length, 1, accepts_multiple_matches=False, is_condition=False),
-    "count": FilterFunction(_count, 1, accepts_multiple_matches=True, is_condition=False),
-    "value": FilterFunction(_single_value, 1, accepts_multiple_matches=True, is_condition=False),
+    "length": FilterFunction(
+        _length_function, 1, accepts_multiple_matches=False, returns_boolean=False
+    ),
+    "count": FilterFunction(
+        _count_function, 1, accepts_multiple_matches=True, returns_boolean=False
+    ),
+    "value": FilterFunction(
+        _value_function, 1, accepts_multiple_matches=True, returns_boolean=False
+    ),
     "match": FilterFunction(
-        _for_any_pair(_regex_fullmatch), 2, accepts_multiple_matches=False, is_condition=True
+        _match_any_text_pattern_pair(_regex_fullmatch),
+        2,
+        accepts_multiple_matches=False,
+        returns_boolean=True,
     ),
     "search": FilterFunction(
-        _for_any_pair(_regex_search), 2, accepts_multiple_matches=False, is_condition=True
+        _match_any_text_pattern_pair(_regex_search),
+        2,
+        accepts_multiple_matches=False,
+        returns_boolean=True,
     ),
 }

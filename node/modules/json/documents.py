@@ -15,15 +15,15 @@ from ....extension.unstable import PackedValue
 from .serialization import DOCUMENT_DEPTH_MAX, parse, serialize
 
 #: The minimum serialized size for a document to be cached in parsed form.
-LARGE_DOCUMENT_BYTES: Final = 64 * 1024
+PARSE_CACHE_MIN_DOCUMENT_BYTES: Final = 64 * 1024
 _MAX_CACHED_DOCUMENTS: Final = 8
 _OVERHEAD_BYTES: Final = 150
 #: Estimated memory use of the parsed value per occurrence of each character.
-_PARSED_BYTES_PER_CHARACTER: Final = {b",": 40, b":": 40, b'"': 28, b"[": 96, b"{": 160}
+_PARSED_BYTES_BY_SYNTAX_CHAR: Final = {b",": 40, b":": 40, b'"': 28, b"[": 96, b"{": 160}
 #: Accounts for the parser's buffers and the serialized result.
-_COPIES_WHILE_PARSED: Final = 3
+_PARSE_BUFFER_SIZE_FACTOR: Final = 3
 #: RedisJSON 1 and 2 used different formats, and the newest version uses a binary one.
-_TEXT_VERSIONS: Final = (2, 3)
+_TEXT_ENCODING_VERSIONS: Final = (2, 3)
 
 
 class Document(PackedValue, name="ReJSON-RL", version=3):
@@ -32,7 +32,7 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
     __slots__ = (
         "__weakref__",
         "_estimated_length",
-        "_exact_length",
+        "_last_serialized_length",
         "_parsed_size_ratio",
         "_parsed_value",
         "_text",
@@ -42,7 +42,7 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
         #: The compact serialization, or None if the parsed value has changed since.
         self._text: bytes | None = text
         #: The last serialized length, and an estimate that includes later additions.
-        self._exact_length = self._estimated_length = len(text)
+        self._last_serialized_length = self._estimated_length = len(text)
         #: The cached parsed value, if the document is large and was used recently.
         self._parsed_value: Any = None
         #: The ratio of the parsed size to the serialized size.
@@ -53,21 +53,21 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
         """The compact serialization of the document."""
         if self._text is None:
             self._text = serialize(self._parsed_value)
-            self._exact_length = self._estimated_length = len(self._text)
+            self._last_serialized_length = self._estimated_length = len(self._text)
             self._parsed_size_ratio = _estimate_parsed_size_ratio(self._text)
         return self._text
 
     @property
-    def parsed_bytes(self) -> int:
+    def parsed_memory_bytes(self) -> int:
         """The memory used by the cached parsed value, if any."""
         return 0 if self._parsed_value is None else self._parsed_size_ratio * self._estimated_length
 
-    def read(self) -> Any:
+    def parsed_value(self) -> Any:
         """Return the parsed document. Call `store` after modifying it."""
         if self._parsed_value is not None:
             return self._parsed_value
         value = parse(self.text, DOCUMENT_DEPTH_MAX)
-        if self._estimated_length >= LARGE_DOCUMENT_BYTES:
+        if self._estimated_length >= PARSE_CACHE_MIN_DOCUMENT_BYTES:
             self._parsed_size_ratio, limit_bytes = (
                 _estimate_parsed_size_ratio(self.text),
                 scratch_limit_bytes(),
@@ -80,19 +80,19 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
         return value
 
     def store(self, value: Any, added_bytes: int = 0) -> None:
-        """Replace the document, or record that the result of `read` was modified in place.
+        """Replace the document, or record that the result of `parsed_value` was modified in place.
 
         `added_bytes` is an estimate of how much the document has grown.
         """
         if value is self._parsed_value and value is not None:
             self._text = None
             self._estimated_length += added_bytes
-            if self._estimated_length > 2 * self._exact_length:
+            if self._estimated_length > 2 * self._last_serialized_length:
                 _ = self.text  # Re-measure: the estimate ignores replaced values.
         else:
             self._parsed_value = None
             self._text = serialize(value)
-            self._exact_length = self._estimated_length = len(self._text)
+            self._last_serialized_length = self._estimated_length = len(self._text)
 
     def drop_parsed(self) -> None:
         """Drop the parsed value and keep only the serialized form."""
@@ -107,7 +107,7 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
 
     @classmethod
     def load(cls, parts: SavedParts, version: int) -> Self:
-        if version not in _TEXT_VERSIONS:
+        if version not in _TEXT_ENCODING_VERSIONS:
             raise Error("only versions 2 and 3 of the format can be read")
         text = parts.string()
         if version == 2 and parts.integer():
@@ -124,14 +124,14 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
 
 def parse_argument(text: bytes) -> Any:
     """Parse a JSON argument, first checking that the result fits the command's budget."""
-    if len(text) >= LARGE_DOCUMENT_BYTES:
-        budget().check((_estimate_parsed_size_ratio(text) + _COPIES_WHILE_PARSED) * len(text))
+    if len(text) >= PARSE_CACHE_MIN_DOCUMENT_BYTES:
+        budget().check((_estimate_parsed_size_ratio(text) + _PARSE_BUFFER_SIZE_FACTOR) * len(text))
     return parse(text)
 
 
 def _estimate_parsed_size_ratio(text: bytes) -> int:
     """Estimate the ratio of a value's parsed size to its serialized size."""
-    objects = sum(size * text.count(mark) for mark, size in _PARSED_BYTES_PER_CHARACTER.items())
+    objects = sum(size * text.count(mark) for mark, size in _PARSED_BYTES_BY_SYNTAX_CHAR.items())
     # A single four-byte character makes Python widen the whole string.
     return (1 if text.isascii() else 4) + round(objects / len(text))
 
@@ -144,18 +144,18 @@ class _ParsedDocumentCache:
 
     def _cached_documents(self) -> list[Document]:
         found = (each() for each in self._documents)
-        return [each for each in found if each is not None and each.parsed_bytes]
+        return [each for each in found if each is not None and each.parsed_memory_bytes]
 
     @property
     def used_bytes(self) -> int:
-        return sum(each.parsed_bytes for each in self._cached_documents())
+        return sum(each.parsed_memory_bytes for each in self._cached_documents())
 
     def add(self, document: Document, limit_bytes: int) -> None:
         """Cache a parsed document, evicting older ones if necessary."""
         kept = [*(each for each in self._cached_documents() if each is not document), document]
         while (
             len(kept) > _MAX_CACHED_DOCUMENTS
-            or sum(each.parsed_bytes for each in kept) > limit_bytes
+            or sum(each.parsed_memory_bytes for each in kept) > limit_bytes
         ):
             kept.pop(0).drop_parsed()
         self._documents = [*map(ref, kept)]

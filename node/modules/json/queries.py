@@ -15,13 +15,13 @@ from ....extension import budget
 #: treated as element 0 of a list, so that it has a location too.
 Location = tuple["Location | None", str | int]
 Match = tuple[Any, Location]
-Child = tuple[str | int, Any]
+KeyAndChildValue = tuple[str | int, Any]
 #: Called with an object or array, and the whole document.
-Selector = Callable[[Any, Any], Iterable[Child]]
+Selector = Callable[[Any, Any], Iterable[KeyAndChildValue]]
 
 ROOT_LOCATION: Final[Location] = (None, 0)
 #: The memory used by a match and its location.
-_MATCH_BYTES: Final = 120
+_MATCH_OVERHEAD_BYTES: Final = 120
 
 
 @frozen
@@ -31,7 +31,7 @@ class Segment:
     selectors: Sequence[Selector]
     is_recursive: bool = False
     #: The name or index, if the segment consists of nothing else.
-    step: str | int | None = None
+    single_key_or_index: str | int | None = None
 
 
 @frozen
@@ -40,24 +40,28 @@ class Query:
 
     segments: Sequence[Segment]
     #: Set if the query consists only of names and indexes, and so has at most one match.
-    steps: Sequence[str | int] | None = field(init=False)
+    simple_path_keys: Sequence[str | int] | None = field(init=False)
 
-    @steps.default
-    def _steps(self) -> Sequence[str | int] | None:
-        steps = [segment.step for segment in self.segments if segment.step is not None]
+    @simple_path_keys.default
+    def _compute_simple_path_keys(self) -> Sequence[str | int] | None:
+        steps = [
+            segment.single_key_or_index
+            for segment in self.segments
+            if segment.single_key_or_index is not None
+        ]
         return steps if len(steps) == len(self.segments) else None
 
     def find(self, start: Any, document: Any) -> list[Match]:
         """Return all matches relative to `start`, in document order."""
-        if self.steps is not None:
-            return _follow_steps(self.steps, start)
+        if self.simple_path_keys is not None:
+            return _follow_simple_path(self.simple_path_keys, start)
         found: list[Match] = [(start, ROOT_LOCATION)]
         for segment in self.segments:
             found = _apply_segment(segment, found, document)
         return found
 
 
-def _follow_steps(steps: Sequence[str | int], value: Any) -> list[Match]:
+def _follow_simple_path(steps: Sequence[str | int], value: Any) -> list[Match]:
     location = ROOT_LOCATION
     for step in steps:
         if type(value) is dict:
@@ -90,7 +94,7 @@ def _apply_segment(segment: Segment, matches: Sequence[Match], document: Any) ->
                     before = len(found)
                     found += [(child, (location, key)) for key, child in selector(value, document)]
                     remaining_budget.spend(1 + (len(found) - before) / 2)
-                    remaining_budget.check(len(found) * _MATCH_BYTES)
+                    remaining_budget.check(len(found) * _MATCH_OVERHEAD_BYTES)
     return found
 
 
@@ -128,7 +132,7 @@ def container_of(location: Location, root: list[Any]) -> Any:
 # --- selectors -----------------------------------------------------------------------------------
 
 
-def select_all(value: Any, document: Any) -> Iterable[Child]:
+def select_all(value: Any, document: Any) -> Iterable[KeyAndChildValue]:
     """Select all children, for `*`."""
     return value.items() if type(value) is dict else enumerate(value)
 
@@ -136,7 +140,7 @@ def select_all(value: Any, document: Any) -> Iterable[Child]:
 def name_selector(name: str) -> Selector:
     """Return the selector for `.name` or `['name']`."""
 
-    def select(value: Any, document: Any) -> Iterable[Child]:
+    def select(value: Any, document: Any) -> Iterable[KeyAndChildValue]:
         return ((name, value[name]),) if type(value) is dict and name in value else ()
 
     return select
@@ -145,7 +149,7 @@ def name_selector(name: str) -> Selector:
 def index_selector(position: int) -> Selector:
     """Return the selector for `[position]`."""
 
-    def select(value: Any, document: Any) -> Iterable[Child]:
+    def select(value: Any, document: Any) -> Iterable[KeyAndChildValue]:
         if type(value) is not list or not -len(value) <= position < len(value):
             return ()
         return ((position % len(value), value[position]),)
@@ -156,7 +160,7 @@ def index_selector(position: int) -> Selector:
 def slice_selector(start: int | None, stop: int | None, step: int | None) -> Selector:
     """Return the selector for `[start:stop:step]`."""
 
-    def select(value: Any, document: Any) -> Iterable[Child]:
+    def select(value: Any, document: Any) -> Iterable[KeyAndChildValue]:
         if type(value) is not list or step == 0:
             return ()
         positions = range(len(value))[start:stop:step]
@@ -168,7 +172,7 @@ def slice_selector(start: int | None, stop: int | None, step: int | None) -> Sel
 def filter_selector(condition: Callable[[Any, Any], Any], steps: int) -> Selector:
     """Return the selector for `[?condition]`, which costs at least `steps` per child."""
 
-    def select(value: Any, document: Any) -> Iterable[Child]:
+    def select(value: Any, document: Any) -> Iterable[KeyAndChildValue]:
         budget().spend(steps * len(value))
         return (child for child in select_all(value, document) if condition(child[1], document))
 

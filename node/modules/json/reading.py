@@ -19,10 +19,10 @@ MISSING_PATH_ERROR: Final = "Path does not exist"
 SYNTAX_ERROR: Final = "syntax error"
 _INTEGER_MAX: Final = (1 << 63) - 1
 #: The number of bytes serialized per budget step.
-_SERIALIZED_BYTES_PER_STEP: Final = 256
+_JSON_BYTES_PER_BUDGET_STEP: Final = 256
 _POINTER_BYTES: Final = 8
 #: Memory overhead per line until all lines are joined.
-_LINE_OVERHEAD_BYTES: Final = 100
+_INDENT_LINE_OVERHEAD_BYTES: Final = 100
 _TYPE_NAMES: Final[dict[type, str]] = {
     type(None): "null",
     bool: "boolean",
@@ -71,11 +71,11 @@ def json_get(document: Document | None, *args: bytes) -> Any:
     if document is None:
         return None
     if output_format != b"STRING":
-        value = document.read()
+        value = document.parsed_value()
         return [
             [
-                expand_to_reply(each, output_format)
-                for each in _charge_for_conversion(path.values(value))
+                to_expand_format_reply(each, output_format)
+                for each in _charge_for_reply_conversion(path.values(value))
             ]
             for path in paths
         ]
@@ -91,7 +91,7 @@ def _build_get_reply(document: Document, paths: Sequence[Path]) -> bytes:
     budget().limit_to_reply()
     if is_whole_document:
         return _charge_for_text(b"[%b]" % document.text)
-    value, is_legacy = document.read(), all(path.is_legacy for path in paths)
+    value, is_legacy = document.parsed_value(), all(path.is_legacy for path in paths)
 
     def text_of(path: Path) -> bytes:
         found = path.values(value)
@@ -114,11 +114,11 @@ def _charge_for_text(text: bytes) -> bytes:
 
 def _serialized_length(value: Any) -> int:
     length = len(serialize(value))
-    budget().spend(1 + length / _SERIALIZED_BYTES_PER_STEP)
+    budget().spend(1 + length / _JSON_BYTES_PER_BUDGET_STEP)
     return length
 
 
-def _charge_for_conversion(values: list[Any]) -> list[Any]:
+def _charge_for_reply_conversion(values: list[Any]) -> list[Any]:
     """Charge the budget for converting these values to replies element by element."""
     budget().limit_to_reply()
     for value in values:
@@ -133,7 +133,7 @@ def _charge_for_conversion(values: list[Any]) -> list[Any]:
 def _indent_json(text: bytes, indent: bytes, newline: bytes, space: bytes) -> bytes:
     budget().limit_to_reply()
     lines = text.count(b",") + 2 * (text.count(b"[") + text.count(b"{"))
-    budget().spend(lines, lines * (_LINE_OVERHEAD_BYTES + len(newline) + len(space)))
+    budget().spend(lines, lines * (_INDENT_LINE_OVERHEAD_BYTES + len(newline) + len(space)))
     value = parse(text, maxsize)
     budget().spend(size_bytes=lines * nesting_depth(value) * len(indent))
     return serialize_indented(value, indent, newline, space)
@@ -148,16 +148,16 @@ def parse_reply_format(arg: bytes, default_format: bytes) -> bytes:
     return arg.upper()
 
 
-def expand_to_reply(value: Any, output_format: bytes) -> Any:
+def to_expand_format_reply(value: Any, output_format: bytes) -> Any:
     """Convert a value to a reply. EXPAND1 serializes strings, arrays and objects as JSON."""
     if type(value) is int and value > _INTEGER_MAX:
         return float(value)
     if output_format == b"EXPAND1" and type(value) in (str, list, dict):
         return serialize(value)
     if type(value) is list:
-        return [expand_to_reply(each, output_format) for each in value]
+        return [to_expand_format_reply(each, output_format) for each in value]
     if type(value) is dict:
-        return {key: expand_to_reply(each, output_format) for key, each in value.items()}
+        return {key: to_expand_format_reply(each, output_format) for key, each in value.items()}
     return value
 
 
@@ -181,7 +181,10 @@ def json_resp(document: Document | None, path: bytes = b".") -> Any:
     parsed = parse_path_argument(path)
     if document is None:
         return None
-    replies = [_to_resp(value) for value in _charge_for_conversion(parsed.values(document.read()))]
+    replies = [
+        _to_resp(value)
+        for value in _charge_for_reply_conversion(parsed.values(document.parsed_value()))
+    ]
     return first_match(replies) if parsed.is_legacy else replies
 
 
@@ -192,7 +195,7 @@ def _to_resp(value: Any) -> Any:
         return [Status(b"["), *map(_to_resp, value)]
     if type(value) is dict:
         return [Status(b"{"), *(part for pair in value.items() for part in map(_to_resp, pair))]
-    return expand_to_reply(value, b"EXPAND")
+    return to_expand_format_reply(value, b"EXPAND")
 
 
 @command("JSON.ARRINDEX key path value [start] [stop]", "readonly")
@@ -216,7 +219,7 @@ def json_arrindex(
         same = (each for each in indexes if type(array[each]) is type(target))
         return next((each for each in same if json_equal(array[each], target)), -1)
 
-    replies = [*map(position, parsed.values(document.read()))]
+    replies = [*map(position, parsed.values(document.parsed_value()))]
     if not parsed.is_legacy:
         return replies
     if first_match(replies) is None:
@@ -233,7 +236,7 @@ def json_type(document: Document | None, path: bytes = b".") -> Any:
     parsed = parse_path_argument(path)
     reply: Any = None
     if document is not None:
-        reply = [_TYPE_NAMES[type(value)] for value in parsed.values(document.read())]
+        reply = [_TYPE_NAMES[type(value)] for value in parsed.values(document.parsed_value())]
         if parsed.is_legacy:
             reply = reply[0] if reply else None
     return [reply] if resp_version() == 3 else reply
@@ -244,7 +247,7 @@ def wrong_type_error(expected: str) -> Error:
     return Error(f"wrong type of path value - expected {expected}", "WRONGTYPE")
 
 
-def _measure_matches(
+def _reply_with_match_lengths(
     document: Document | None,
     path: bytes,
     kind: type,
@@ -257,7 +260,7 @@ def _measure_matches(
         if parsed.is_legacy:
             return None
         raise Error(MISSING_KEY_ERROR)
-    found = parsed.values(document.read())
+    found = parsed.values(document.parsed_value())
     if not parsed.is_legacy:
         return [measure(value) if type(value) is kind else None for value in found]
     if not found and kind is dict:
@@ -273,7 +276,7 @@ def _missing_or_wrong_type_error(kind: str) -> Error:
 
 
 def _byte_length(text: str) -> int:
-    budget().spend(len(text) / _SERIALIZED_BYTES_PER_STEP)
+    budget().spend(len(text) / _JSON_BYTES_PER_BUDGET_STEP)
     return len(text.encode())
 
 
@@ -281,19 +284,21 @@ def _byte_length(text: str) -> int:
 def json_strlen(document: Document | None, path: bytes = b".") -> Any:
     """Return the length of a string in bytes."""
     type_error = wrong_type_error("string")
-    return _measure_matches(document, path, str, _byte_length, type_error)
+    return _reply_with_match_lengths(document, path, str, _byte_length, type_error)
 
 
 @command("JSON.ARRLEN key [path]", "readonly")
 def json_arrlen(document: Document | None, path: bytes = b".") -> Any:
     """Return the length of an array."""
-    return _measure_matches(document, path, list, len, _missing_or_wrong_type_error("an array"))
+    return _reply_with_match_lengths(
+        document, path, list, len, _missing_or_wrong_type_error("an array")
+    )
 
 
 @command("JSON.OBJLEN key [path]", "readonly")
 def json_objlen(document: Document | None, path: bytes = b".") -> Any:
     """Return the number of keys of an object."""
-    return _measure_matches(document, path, dict, len, wrong_type_error("object"))
+    return _reply_with_match_lengths(document, path, dict, len, wrong_type_error("object"))
 
 
 def _list_object_keys(value: dict[str, Any]) -> list[str]:
@@ -304,7 +309,7 @@ def _list_object_keys(value: dict[str, Any]) -> list[str]:
 @command("JSON.OBJKEYS key [path]", "readonly")
 def json_objkeys(document: Document | None, path: bytes = b".") -> Any:
     """Return the keys of an object."""
-    return _measure_matches(
+    return _reply_with_match_lengths(
         document, path, dict, _list_object_keys, _missing_or_wrong_type_error("an object")
     )
 
@@ -317,7 +322,7 @@ def json_debug(subcommand: bytes, key: Key[Document] | None = None, path: bytes 
     if key is None:
         raise Error(SYNTAX_ERROR)
     parsed, document = parse_path_argument(path), key.value
-    found = [] if document is None else parsed.values(document.read())
+    found = [] if document is None else parsed.values(document.parsed_value())
     sizes = [*map(_serialized_length, found)]
     if not parsed.is_legacy:
         return sizes

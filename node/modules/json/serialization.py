@@ -19,7 +19,7 @@ else:
     HAS_ORJSON = True
 
 #: The maximum nesting depth of a value sent by a client, as in RedisJSON.
-DEPTH_MAX: Final = 127
+INPUT_DEPTH_MAX: Final = 127
 #: The maximum depth of a whole document. orjson supports 254 levels, and replies add some.
 DOCUMENT_DEPTH_MAX: Final = 250
 TOO_DEEP_ERROR: Final = "recursion limit exceeded"
@@ -27,10 +27,12 @@ _LOSSLESS_UTF8: Final = ("utf-8", "surrogateescape")
 INTEGER_RANGE: Final = range(-(1 << 63), 1 << 64)
 #: Matches numbers with an exponent, and also strings, to skip anything in them that looks like a
 #: number. Without `*+`, the regex engine would need 130 bytes per character of a string.
-_EXPONENTS: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"|(-?)(\d)(?:\.(\d+))?e([+-])0*(\d+)')
+_EXPONENT_OR_STRING_PATTERN: Final = re.compile(
+    rb'"(?:[^"\\]++|\\.)*+"|(-?)(\d)(?:\.(\d+))?e([+-])0*(\d+)'
+)
 
 
-def parse(text: bytes, depth_max: int = DEPTH_MAX) -> Any:
+def parse(text: bytes, depth_max: int = INPUT_DEPTH_MAX) -> Any:
     """Parse JSON. Raise Error if it is invalid or nested too deeply."""
     try:
         value = _load(text)
@@ -48,7 +50,7 @@ def serialize(value: Any) -> bytes:
     """Serialize a value as compact JSON."""
     text = _dump(value)
     if b"e+" in text or (not HAS_ORJSON and b"e-0" in text):
-        return _EXPONENTS.sub(_reformat_exponent, text)
+        return _EXPONENT_OR_STRING_PATTERN.sub(_reformat_exponent, text)
     # Copy the result, because the bytes that orjson returns occupy at least 4 KB.
     return bytes(memoryview(text))
 
@@ -62,7 +64,7 @@ def serialize_indented(value: Any, indent: bytes, newline: bytes, space: bytes) 
         separators=(",", ":" + space.decode(*_LOSSLESS_UTF8)),
     )
     # Newlines in strings are escaped as `\n`, so the replacement doesn't affect them.
-    text = _EXPONENTS.sub(_reformat_exponent, lines.encode(*_LOSSLESS_UTF8))
+    text = _EXPONENT_OR_STRING_PATTERN.sub(_reformat_exponent, lines.encode(*_LOSSLESS_UTF8))
     return text.replace(b"\n", newline)
 
 
@@ -107,7 +109,7 @@ def _parse_finite_float(digits: str) -> float:
     return number
 
 
-def _reject_constant(constant: str) -> NoReturn:
+def _reject_nan_or_infinity(constant: str) -> NoReturn:
     raise ValueError(f"{constant} is not valid JSON")
 
 
@@ -117,7 +119,7 @@ def stdlib_loads(text: bytes) -> Any:
         text.decode(),
         parse_int=_parse_integer,
         parse_float=_parse_finite_float,
-        parse_constant=_reject_constant,
+        parse_constant=_reject_nan_or_infinity,
     )
     if b"\\u" in text:
         stdlib_dumps(value)  # Rejects lone surrogates, which aren't valid in UTF-8.

@@ -11,20 +11,20 @@ from attrs import define, frozen
 
 from ....extension import Error
 from . import conditions, queries
-from .conditions import COMPARISONS, FILTER_FUNCTIONS, Operand
+from .conditions import COMPARISONS, FILTER_FUNCTIONS, OperandEvaluator
 from .queries import Query, Segment, Selector
 from .serialization import parse
 
 _WHITESPACE: Final = re.compile(r"[ \t\n\r]*")
-_NAME: Final = re.compile(r"[\w`~+#%$^/:\x80-\U0010ffff-]+", re.ASCII)
+_MEMBER_NAME_PATTERN: Final = re.compile(r"[\w`~+#%$^/:\x80-\U0010ffff-]+", re.ASCII)
 _INTEGER: Final = re.compile(r"0|-?[1-9]\d{0,15}", re.ASCII)
 _INTEGER_MAX: Final = (1 << 53) - 1
 _NUMBER: Final = re.compile(r"-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?", re.ASCII)
 _STRING: Final = re.compile(r""""(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+'""", re.DOTALL)
 #: Quotes and escaped characters in a string.
-_QUOTES: Final = re.compile(r"\\.|\"", re.DOTALL)
-_IDENTIFIER: Final = re.compile(r"[a-z][a-z0-9_]*", re.ASCII)
-_CONSTANTS: Final = {"true": True, "false": False, "null": None}
+_QUOTE_OR_ESCAPE_PATTERN: Final = re.compile(r"\\.|\"", re.DOTALL)
+_FUNCTION_OR_LITERAL_PATTERN: Final = re.compile(r"[a-z][a-z0-9_]*", re.ASCII)
+_VALUE_BY_LITERAL: Final = {"true": True, "false": False, "null": None}
 _COMPARISON_OPERATOR: Final = re.compile("|".join(["!=", *COMPARISONS]))
 
 
@@ -32,11 +32,11 @@ _COMPARISON_OPERATOR: Final = re.compile("|".join(["!=", *COMPARISONS]))
 class _FilterOperand:
     """A filter operand, and the contexts in which it is allowed."""
 
-    evaluate: Operand
+    evaluate: OperandEvaluator
     #: Whether it can be compared. Conditions can't.
-    is_value: bool = True
+    is_comparable: bool = True
     #: Whether it can be used as a condition. Constants can't.
-    is_condition: bool = False
+    is_usable_as_condition: bool = False
     can_match_many: bool = False
     is_query: bool = False
 
@@ -56,7 +56,7 @@ class _PathParser:
     text: str
     position: int = 0
     #: The number of conditions and segments parsed, used to estimate a filter's cost.
-    parts: int = 0
+    parsed_node_count: int = 0
 
     def fail(self, expected: str) -> NoReturn:
         raise Error(f"invalid path: expected {expected} at position {self.position}")
@@ -77,7 +77,7 @@ class _PathParser:
         if not self.accept(token):
             self.fail(f"'{token}'")
 
-    def take(self, pattern: re.Pattern[str]) -> str | None:
+    def consume_pattern(self, pattern: re.Pattern[str]) -> str | None:
         """Consume and return a match of the pattern at the current position, if any."""
         found = pattern.match(self.text, self.position)
         if found is None:
@@ -92,7 +92,7 @@ class _PathParser:
         segments: list[Segment] = []
         while True:
             start = self.position
-            self.parts += 1
+            self.parsed_node_count += 1
             self.skip_whitespace()
             is_recursive = self.accept("..")
             is_dotted = is_recursive or self.accept(".")
@@ -103,7 +103,7 @@ class _PathParser:
                 return Query(segments)
             elif self.accept("*"):
                 segments.append(Segment((queries.select_all,), is_recursive))
-            elif name := self.take(_NAME):
+            elif name := self.consume_pattern(_MEMBER_NAME_PATTERN):
                 segments.append(
                     Segment(
                         (queries.name_selector(name),), is_recursive, None if is_recursive else name
@@ -132,9 +132,9 @@ class _PathParser:
         if self.accept("*"):
             return queries.select_all, None
         if self.accept("?"):
-            before = self.parts
+            before = self.parsed_node_count
             condition = self._parse_or()
-            return queries.filter_selector(condition, 2 * (self.parts - before)), None
+            return queries.filter_selector(condition, 2 * (self.parsed_node_count - before)), None
         name = self._parse_string()
         if name is not None:
             return queries.name_selector(name), name
@@ -155,7 +155,7 @@ class _PathParser:
         return queries.slice_selector(start, stop, step), None
 
     def _parse_integer(self) -> int | None:
-        digits = self.take(_INTEGER)
+        digits = self.consume_pattern(_INTEGER)
         if digits is None:
             return None
         number = int(digits)
@@ -164,11 +164,11 @@ class _PathParser:
         return number
 
     def _parse_string(self) -> str | None:
-        quoted = self.take(_STRING)
+        quoted = self.consume_pattern(_STRING)
         if quoted is None:
             return None
         if quoted[0] == "'":
-            quoted = f'"{_QUOTES.sub(_to_double_quoted, quoted[1:-1])}"'
+            quoted = f'"{_QUOTE_OR_ESCAPE_PATTERN.sub(_to_double_quoted, quoted[1:-1])}"'
         try:
             value: str = json.loads(quoted)
             value.encode()
@@ -178,7 +178,7 @@ class _PathParser:
 
     # --- filters ---------------------------------------------------------------------------------
 
-    def _parse_or(self) -> Operand:
+    def _parse_or(self) -> OperandEvaluator:
         """Parse conditions joined by `||`."""
         options = [self._parse_and()]
         while self.accept("||"):
@@ -187,7 +187,7 @@ class _PathParser:
             return options[0]
         return lambda value, document: any(each(value, document) for each in options)
 
-    def _parse_and(self) -> Operand:
+    def _parse_and(self) -> OperandEvaluator:
         """Parse conditions joined by `&&`."""
         parts = [self._parse_simple_condition()]
         while self.accept("&&"):
@@ -196,8 +196,8 @@ class _PathParser:
             return parts[0]
         return lambda value, document: all(each(value, document) for each in parts)
 
-    def _parse_simple_condition(self) -> Operand:
-        self.parts += 1
+    def _parse_simple_condition(self) -> OperandEvaluator:
+        self.parsed_node_count += 1
         self.skip_whitespace()
         if self.accept("!"):
             return conditions.make_negation(self._parse_simple_condition())
@@ -208,14 +208,14 @@ class _PathParser:
             return condition
         left = self._parse_operand()
         self.skip_whitespace()
-        operator = self.take(_COMPARISON_OPERATOR) if left.is_value else None
+        operator = self.consume_pattern(_COMPARISON_OPERATOR) if left.is_comparable else None
         if operator is None:
-            if not left.is_condition:
+            if not left.is_usable_as_condition:
                 self.fail("a comparison")
             return left.evaluate
         self.skip_whitespace()
         right = self._parse_operand()
-        if not right.is_value:
+        if not right.is_comparable:
             self.fail("a value before this")
         self.skip_whitespace()
         return conditions.make_comparison(left.evaluate, operator, right.evaluate)
@@ -225,17 +225,17 @@ class _PathParser:
         is_relative = self.accept("@")
         if is_relative or self.accept("$"):
             return _query_operand(self.parse_query(), is_relative)
-        identifier = self.take(_IDENTIFIER)
+        identifier = self.consume_pattern(_FUNCTION_OR_LITERAL_PATTERN)
         if identifier is not None and self.accept("("):
             return self._parse_function_call(identifier)
         if identifier is not None:
-            if identifier not in _CONSTANTS:
+            if identifier not in _VALUE_BY_LITERAL:
                 self.fail("a constant or a function call")
-            return _constant_operand(_CONSTANTS[identifier])
+            return _constant_operand(_VALUE_BY_LITERAL[identifier])
         text = self._parse_string()
         if text is not None:
             return _constant_operand(text)
-        number = self.take(_NUMBER)
+        number = self.consume_pattern(_NUMBER)
         if number is None:
             self.fail("'@', '$', a constant or a function")
         return _constant_operand(parse(number.encode()))
@@ -255,7 +255,7 @@ class _PathParser:
         are_operands_valid = all(
             each.is_query
             if function.accepts_multiple_matches
-            else each.is_value and not each.can_match_many
+            else each.is_comparable and not each.can_match_many
             for each in parts
         )
         if len(parts) != function.operand_count or not are_operands_valid:
@@ -263,8 +263,8 @@ class _PathParser:
         operands = [part.evaluate for part in parts]
         return _FilterOperand(
             lambda value, document: function.run(*(each(value, document) for each in operands)),
-            is_value=not function.is_condition,
-            is_condition=function.is_condition,
+            is_comparable=not function.returns_boolean,
+            is_usable_as_condition=function.returns_boolean,
         )
 
 
@@ -282,5 +282,8 @@ def _query_operand(query: Query, is_relative: bool) -> _FilterOperand:
         return [each for each, _ in query.find(value if is_relative else document, document)]
 
     return _FilterOperand(
-        values, is_condition=True, can_match_many=query.steps is None, is_query=True
+        values,
+        is_usable_as_condition=True,
+        can_match_many=query.simple_path_keys is None,
+        is_query=True,
     )

@@ -32,13 +32,13 @@ from .reading import (
     MISSING_KEY_ERROR,
     MISSING_PATH_ERROR,
     SYNTAX_ERROR,
-    expand_to_reply,
     parse_reply_format,
+    to_expand_format_reply,
     wrong_type_error,
 )
 from .serialization import (
-    DEPTH_MAX,
     DOCUMENT_DEPTH_MAX,
+    INPUT_DEPTH_MAX,
     INTEGER_RANGE,
     TOO_DEEP_ERROR,
     nesting_depth,
@@ -48,12 +48,12 @@ from .serialization import (
 
 _NOT_AT_ROOT_ERROR: Final = "new objects must be created at the root"
 #: The number of array elements moved per budget step.
-_ELEMENTS_MOVED_PER_STEP: Final = 128
+_ARRAY_SHIFTS_PER_BUDGET_STEP: Final = 128
 _INT64_RANGE: Final = range(-(1 << 63), 1 << 63)
 _NUMBER_TYPES: Final = (int, float)
 
 
-def _fresh_copies(*texts: bytes) -> Iterator[list[Any]]:
+def _iter_freshly_parsed_values(*texts: bytes) -> Iterator[list[Any]]:
     """Yield fresh parses of the arguments forever, so that no two locations share objects."""
     first = [*map(parse_argument, texts)]
     return chain((first,), ([*map(parse, texts)] for _ in repeat(None)))
@@ -81,29 +81,29 @@ def _target_locations(
     """Return the locations JSON.SET writes to: the path's matches, or a new object key."""
     locations = [] if condition == b"NX" else _outermost_locations(path.find(value))
     if not locations and condition != b"XX":
-        locations = _new_key_locations(path, value)
+        locations = _locations_for_new_object_key(path, value)
     _check_size_and_depth(locations, new)
     return locations
 
 
 def _check_size_and_depth(locations: Sequence[Location], *texts: bytes) -> None:
     """Raise Error if the values are too large or too deeply nested for these locations."""
-    _charge_for_copies(len(locations), sum(map(len, texts)), len(texts))
+    _charge_for_value_copies(len(locations), sum(map(len, texts)), len(texts))
     remaining_depth = DOCUMENT_DEPTH_MAX - max(map(depth_of, locations), default=0)
-    if remaining_depth < DEPTH_MAX and remaining_depth < max(
+    if remaining_depth < INPUT_DEPTH_MAX and remaining_depth < max(
         nesting_depth(parse(text)) for text in texts
     ):
         raise Error(TOO_DEEP_ERROR)
 
 
-def _charge_for_copies(count: int, length: int, value_count: int = 1) -> None:
+def _charge_for_value_copies(count: int, length: int, value_count: int = 1) -> None:
     """Charge the budget for multiple copies. One copy costs no more than the request."""
     if count > 1:
         budget().spend(count * (3 * value_count + length / 64), count * length * PARSED_SIZE_FACTOR)
 
 
-def _new_key_locations(path: Path, value: Any) -> list[Location]:
-    steps = path.query.steps
+def _locations_for_new_object_key(path: Path, value: Any) -> list[Location]:
+    steps = path.query.simple_path_keys
     if steps is None:
         raise Error("wrong static path")
     name = steps[-1]
@@ -140,7 +140,7 @@ def json_set(key: Key[Document], path: bytes, value: bytes, *options: bytes) -> 
     condition = options[0].upper() if options else None
     if len(options) > 1 or condition not in (None, b"NX", b"XX"):
         raise Error(SYNTAX_ERROR)
-    parsed, copies = parse_path_argument(path), _fresh_copies(value)
+    parsed, copies = parse_path_argument(path), _iter_freshly_parsed_values(value)
     document = key.value
     if document is None:
         if condition == b"XX":
@@ -153,7 +153,7 @@ def json_set(key: Key[Document], path: bytes, value: bytes, *options: bytes) -> 
             return unchanged(None)
         document.store(next(copies)[0])
     else:
-        root = [document.read()]
+        root = [document.parsed_value()]
         locations = _target_locations(parsed, root[0], value, condition)
         if not locations:
             return unchanged(None)
@@ -169,16 +169,16 @@ def json_mset(triplets: list[tuple[Key[Document], bytes, bytes]]) -> Status:
     changes: list[tuple[Key[Document], Sequence[Location], Iterator[list[Any]], int]] = []
     for named, path, value in triplets:
         key = keys.setdefault(named.name, named)
-        parsed, copies = parse_path_argument(path), _fresh_copies(value)
+        parsed, copies = parse_path_argument(path), _iter_freshly_parsed_values(value)
         locations: Sequence[Location] = (ROOT_LOCATION,)
         if not parsed.is_root:
             if key.value is None:
                 raise Error(_NOT_AT_ROOT_ERROR)
-            locations = _target_locations(parsed, key.value.read(), value)
+            locations = _target_locations(parsed, key.value.parsed_value(), value)
         changes.append((key, locations, copies, len(value) * len(locations)))
     for key, locations, copies, added_bytes in changes:
         document = key.value
-        root = [None if document is None else document.read()]
+        root = [None if document is None else document.parsed_value()]
         _store_at_locations(root, locations, copies)
         if document is None:
             key.value = Document(serialize(root[0]))
@@ -190,14 +190,14 @@ def json_mset(triplets: list[tuple[Key[Document], bytes, bytes]]) -> Status:
 @command("JSON.MERGE key path value", "write denyoom")
 def json_merge(key: Key[Document], path: bytes, value: bytes) -> Status | None:
     """Merge a value into a document; null deletes a key."""
-    parsed, copies = parse_path_argument(path), _fresh_copies(value)
+    parsed, copies = parse_path_argument(path), _iter_freshly_parsed_values(value)
     document = key.value
     if document is None:
         if not parsed.is_root:
             raise Error(_NOT_AT_ROOT_ERROR)
         key.value = Document(serialize(next(copies)[0]))
         return OK
-    root = [document.read()]
+    root = [document.parsed_value()]
     locations = [location for _, location in parsed.find(root[0])]
     _check_size_and_depth(locations, value)
     for location in locations:
@@ -238,7 +238,7 @@ def json_del(key: Key[Document], path: bytes = b".") -> int:
     if parsed.is_root:
         key.value = None
         return 1
-    root = [document.read()]
+    root = [document.parsed_value()]
     locations = _outermost_locations(parsed.find(root[0]))
     if not locations:
         return unchanged(0)
@@ -260,7 +260,7 @@ def json_clear(document: Document | None, path: bytes = b".") -> int:
     parsed = parse_path_argument(path)
     if document is None:
         raise Error(MISSING_KEY_ERROR)
-    root = [document.read()]
+    root = [document.parsed_value()]
     matches = [
         (value, location)
         for value, location in parsed.find(root[0])
@@ -289,7 +289,7 @@ def _find_typed_matches(
     """
     if document is None:
         raise Error(MISSING_KEY_ERROR)
-    root = [document.read()]
+    root = [document.parsed_value()]
     matches = [match if type(match[0]) in types else None for match in path.find(root[0])]
     if path.is_legacy and not any(matches):
         raise Error(f"{MISSING_PATH_ERROR} or not {expected}")
@@ -317,7 +317,7 @@ def _replace_matches(
 ) -> Any:
     """Apply `change` to each match of the given types, and pass the results to `reply`."""
     document, root, matches = _find_typed_matches(document, path, types, expected)
-    _charge_for_copies(len(matches), added_bytes)
+    _charge_for_value_copies(len(matches), added_bytes)
     # A path such as `$[0, 0]` can match the same location twice.
     latest: dict[Location, Any] = {}
     replies: list[Any] = []
@@ -432,7 +432,9 @@ def _edit_arrays(
     if not all(is_allowed(array) for _, (array, _) in arrays):
         raise Error("index out of bounds")
     if len(arrays) > 1:
-        budget().spend(sum(1 + len(array) / _ELEMENTS_MOVED_PER_STEP for _, (array, _) in arrays))
+        budget().spend(
+            sum(1 + len(array) / _ARRAY_SHIFTS_PER_BUDGET_STEP for _, (array, _) in arrays)
+        )
     if added:
         _check_size_and_depth([(location, 0) for _, (_, location) in arrays], *added)
     replies: list[Any] = [None] * len(matches)
@@ -447,7 +449,7 @@ def _edit_arrays(
 @command("JSON.ARRAPPEND key path value...", "write denyoom")
 def json_arrappend(document: Document | None, path: bytes, *values: bytes) -> Any:
     """Append to arrays; return their lengths."""
-    copies = _fresh_copies(*values)
+    copies = _iter_freshly_parsed_values(*values)
 
     def edit(array: list[Any]) -> int:
         array.extend(next(copies))
@@ -459,7 +461,7 @@ def json_arrappend(document: Document | None, path: bytes, *values: bytes) -> An
 @command("JSON.ARRINSERT key path index value...", "write denyoom")
 def json_arrinsert(document: Document | None, path: bytes, index: int, *values: bytes) -> Any:
     """Insert into arrays before a position; return their lengths."""
-    copies = _fresh_copies(*values)
+    copies = _iter_freshly_parsed_values(*values)
 
     def edit(array: list[Any]) -> int:
         start = index + len(array) if index < 0 else index
@@ -494,7 +496,7 @@ def json_arrpop(document: Document | None, *args: bytes) -> Any:
         return (
             serialize(element)
             if output_format == b"STRINGS"
-            else expand_to_reply(element, output_format)
+            else to_expand_format_reply(element, output_format)
         )
 
     popped = _edit_arrays(document, path, edit)

@@ -10,9 +10,14 @@ from .columns import NumericColumn
 from .cursors import Cursor, FormattedRow, first_page, rows_reply
 from .execution import QueryExecution
 from .fanout import READ_HANDLERS, search_all_shards
-from .functions import Value, as_text
+from .functions import RowValue, as_text
 from .index import Index, find_index, is_hash
-from .pacing import ENTRY_BYTES, Suspendable, charge_for_entries, map_in_batches
+from .pacing import (
+    RESULT_ENTRY_OVERHEAD_BYTES,
+    Suspendable,
+    charge_for_result_entries,
+    map_in_batches,
+)
 from .pipeline import Pipeline, Row, estimate_values_bytes
 from .query_nodes import SearchContext
 from .requests import SearchRequest
@@ -28,7 +33,7 @@ def parse_aggregate_request(arguments: Sequence[bytes]) -> Pipeline:
     args = ArgReader(arguments)
     plan = Pipeline(SearchRequest(args.take("FT.AGGREGATE")))
     while args:
-        plan.read(args)
+        plan.parse_next_option(args)
     return plan
 
 
@@ -36,22 +41,24 @@ def _aggregate_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[list
     """Return all matching rows on this shard, as the fields of `ShardMatches`."""
     plan = parse_aggregate_request(args)
     finder = QueryExecution(index, plan.request)
-    search, nearest = finder.search, finder.nearest
+    search, nearest = finder.search_context, finder.knn_clause
     rows: dict[int, list[Any]] = {}
 
     def describe(doc_ids: list[int]) -> None:
         read = make_row_reader(search, plan)
-        distances = {} if nearest is None else search.distances[nearest.distance_alias]
+        distances = (
+            {} if nearest is None else search.vector_distances_by_alias[nearest.distance_alias]
+        )
         for doc_id in doc_ids:
             rows[doc_id] = [index.keys[doc_id], distances.get(doc_id), read(doc_id)]
-        if plan.request.has_scores:
+        if plan.request.returns_scores:
             for doc_id, score in finder.scores_of(doc_ids).items():
                 rows[doc_id][ROW_FIELDS][SCORE_FIELD_NAME] = score
 
-    found = yield from finder.find(describe)
+    found = yield from finder.find_matching_doc_ids(describe)
     for doc_id in rows.keys() - found if len(rows) > len(found) else ():
         del rows[doc_id]
-    return [len(rows), -1 if nearest is None else nearest.count, [*rows.values()]]
+    return [len(rows), -1 if nearest is None else nearest.knn_k, [*rows.values()]]
 
 
 READ_HANDLERS[b"AGGREGATE"] = _aggregate_on_shard
@@ -59,9 +66,9 @@ READ_HANDLERS[b"AGGREGATE"] = _aggregate_on_shard
 
 def make_row_reader(search: SearchContext, plan: Pipeline) -> Callable[[int], Row]:
     """Return a function that reads a document's distances and the fields the plan needs."""
-    loads_all, returns_all_matches = plan.loads_all, plan.request.returns_all_matches
-    paths = {name: name for name in search.distances} | plan.loaded_fields
-    if loads_all and search.index.schema.type == b"JSON":
+    loads_all, returns_all_matches = plan.loads_all_fields, plan.request.returns_all_json_matches
+    paths = {name: name for name in search.vector_distances_by_alias} | plan.loaded_fields
+    if loads_all and search.index.schema.document_type == b"JSON":
         paths = {b"$": b"$"} | paths
     readers = [
         (name, _make_field_reader(search, path, returns_all_matches))
@@ -71,12 +78,12 @@ def make_row_reader(search: SearchContext, plan: Pipeline) -> Callable[[int], Ro
     def read_row(doc_id: int) -> Row:
         document = search.load_document(doc_id) if loads_all or plan.loaded_fields else None
         row: Row = {**document} if loads_all and is_hash(document) else {}
-        charge_for_entries(1, estimate_values_bytes(row.values()))
+        charge_for_result_entries(1, estimate_values_bytes(row.values()))
         budget().spend(len(readers))
         for name, read in readers:
             value = read(doc_id, document)
             if value is not None:
-                charge_for_entries(0, estimate_values_bytes((value,)))
+                charge_for_result_entries(0, estimate_values_bytes((value,)))
                 row[name] = value
         return row
 
@@ -85,10 +92,10 @@ def make_row_reader(search: SearchContext, plan: Pipeline) -> Callable[[int], Ro
 
 def _make_field_reader(
     search: SearchContext, name: bytes, returns_all_matches: bool
-) -> Callable[[int, Any], Value]:
+) -> Callable[[int, Any], RowValue]:
     """Return a function that reads a field, as a number if numeric and otherwise a string."""
-    if name in search.distances:
-        distances = search.distances[name]
+    if name in search.vector_distances_by_alias:
+        distances = search.vector_distances_by_alias[name]
         return lambda doc_id, document: distances.get(doc_id)
     index = search.index
     if name == KEY_FIELD_NAME:
@@ -110,16 +117,16 @@ def format_row(row: Row) -> FormattedRow:
 
 
 def _row_bytes(row: FormattedRow) -> int:
-    return ENTRY_BYTES + sum(map(len, row)) + estimate_values_bytes(row.values())
+    return RESULT_ENTRY_OVERHEAD_BYTES + sum(map(len, row)) + estimate_values_bytes(row.values())
 
 
-def aggregate_reply(
+def run_pipeline_and_reply(
     name: bytes, plan: Pipeline, shard_results: Sequence[Any], warnings: list[str]
 ) -> Suspendable[Any]:
     """Run the pipeline on the shards' rows and build the reply."""
     _, found = merge_shard_rows([ShardMatches(*answer) for answer in shard_results])
     rows, scorer = [row[ROW_FIELDS] for row in found], plan.request.scorer
-    if scorer.is_normalized and plan.request.has_scores:
+    if scorer.is_normalized and plan.request.returns_scores:
         score_divisor = scorer.normalization_divisor(
             (yield from map_in_batches(rows, itemgetter(SCORE_FIELD_NAME)))
         )
@@ -148,4 +155,4 @@ def ft_aggregate(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Group, sort and transform the fields of matching documents."""
     plan = parse_aggregate_request(args)
     shard_results, warnings = yield from search_all_shards(b"AGGREGATE", name, *args)
-    return (yield from aggregate_reply(name, plan, shard_results, warnings))
+    return (yield from run_pipeline_and_reply(name, plan, shard_results, warnings))

@@ -13,27 +13,27 @@ from typing import Any, Final, Protocol
 
 from ....extension import budget, parse_float, pause
 from ....extension.unstable import index_update_budget
-from .geo import GeoPosition, read_position
+from .geo import GeoPosition, parse_position
 from .pacing import Suspendable, run_in_batches
 from .schema import Field, Schema
 from .tokenizing import decode_lossless, encode_lossless, stem_of, tokenize
 
 #: The maximum size of a bucket of sorted numbers. Larger buckets are split.
-_BUCKET_SIZE_MAX: Final = 256
+_NUMBER_BUCKET_SIZE_MAX: Final = 256
 #: Limits for a tag column's cache of recent values: the entry count and value length.
 _TAG_CACHE_ENTRIES_MAX: Final = 256
 _TAG_CACHE_VALUE_BYTES_MAX: Final = 64
 #: The maximum number of occurrences of a word to count before yielding to other clients.
-_COUNT_BATCH_SIZE: Final = 4096
+_POSTINGS_COUNTED_PER_BATCH: Final = 4096
 #: The word terminator. It can't occur in a word, because words are lowercased.
 _WORD_TERMINATOR: Final = "X"
 #: Measured memory use per document in a column, per distinct word or tag, per word occurrence, per
 #: counted word or number in a document, and per tag or coordinate.
-_DOCUMENT_BYTES: Final = 90
-_TERM_BYTES: Final = 300
-_OCCURRENCE_BYTES: Final = 16
-_WORD_BYTES: Final = 45
-_RECORD_BYTES: Final = 105
+_DOCUMENT_OVERHEAD_BYTES: Final = 90
+_DISTINCT_TERM_OVERHEAD_BYTES: Final = 300
+_WORD_OCCURRENCE_BYTES: Final = 16
+_FREQUENCY_OR_NUMBER_BYTES: Final = 45
+_TAG_OR_COORDINATE_BYTES: Final = 105
 
 
 class Column(Protocol):
@@ -41,11 +41,11 @@ class Column(Protocol):
 
     field: Field
 
-    def parse(self, value: bytes) -> Any:
+    def parse_hash_value(self, value: bytes) -> Any:
         """Parse a hash field's value for `add`. Raise ValueError if it has the wrong type."""
 
     def parse_json(self, values: Sequence[Any]) -> Any:
-        """Like `parse`, but for the matches of a path in a JSON document."""
+        """Like `parse_hash_value`, but for the matches of a path in a JSON document."""
 
     def add(self, documents: Mapping[int, Any]) -> None:
         """Add documents, which must be in ascending order of their numbers."""
@@ -54,7 +54,7 @@ class Column(Protocol):
         """Remove documents, ignoring any that aren't in the column."""
 
     @property
-    def documents(self) -> Set[int]:
+    def doc_ids(self) -> Set[int]:
         """All documents that have this field."""
 
     def clear(self) -> None:
@@ -111,15 +111,22 @@ class TextColumn:
         self.record_count = self._word_count = self._frequency_entry_count = 0
 
     @property
-    def documents(self) -> Set[int]:
+    def doc_ids(self) -> Set[int]:
         return self._words_by_doc.keys()
 
     def estimate_bytes(self) -> int:
         terms = len(self.postings) + len(self._words_by_stem) + len(self._term_frequencies)
-        records = _OCCURRENCE_BYTES * self._word_count + _WORD_BYTES * self._frequency_entry_count
-        return _DOCUMENT_BYTES * len(self._words_by_doc) + _TERM_BYTES * terms + records
+        records = (
+            _WORD_OCCURRENCE_BYTES * self._word_count
+            + _FREQUENCY_OR_NUMBER_BYTES * self._frequency_entry_count
+        )
+        return (
+            _DOCUMENT_OVERHEAD_BYTES * len(self._words_by_doc)
+            + _DISTINCT_TERM_OVERHEAD_BYTES * terms
+            + records
+        )
 
-    def parse(self, value: bytes) -> list[str]:
+    def parse_hash_value(self, value: bytes) -> list[str]:
         if not value and self.field.indexes_empty:
             return [""]
         words = tokenize(value)
@@ -128,7 +135,7 @@ class TextColumn:
         return [*filterfalse(self._stop_words.__contains__, words)]
 
     def parse_json(self, values: Sequence[Any]) -> list[str]:
-        return self.parse(encode_lossless("\n".join(flatten_to_strings(values))))
+        return self.parse_hash_value(encode_lossless("\n".join(flatten_to_strings(values))))
 
     def add(self, documents: Mapping[int, list[str]]) -> None:
         if not self.field.is_indexed:
@@ -142,7 +149,7 @@ class TextColumn:
                     postings[word].append(doc_id)
                 except KeyError:
                     postings[word] = [doc_id]
-                    if self.field.has_stems:
+                    if self.field.uses_stemming:
                         self._unstemmed_words.setdefault(word[:1], set()).add(word)
         self._word_count += sum(map(len, documents.values()))
         self.record_count += sum(map(len, map(set, documents.values())))
@@ -174,13 +181,15 @@ class TextColumn:
     def _remove_word(self, word: str) -> None:
         del self.postings[word]
         self._term_frequencies.pop(word, None)
-        if self.field.has_stems and not _remove_from_group(self._unstemmed_words, word[:1], word):
-            _remove_from_group(self._words_by_stem, stem_of(word), word)
+        if self.field.uses_stemming and not _remove_word_from_group(
+            self._unstemmed_words, word[:1], word
+        ):
+            _remove_word_from_group(self._words_by_stem, stem_of(word), word)
 
-    def count(self, word: str) -> Suspendable[None]:
+    def precount_term_frequencies(self, word: str) -> Suspendable[None]:
         """Count most of a word's postings incrementally, so that `term_frequencies` is fast."""
-        while len(self.postings.get(word, ())) > _COUNT_BATCH_SIZE:
-            self._count_postings(word, _COUNT_BATCH_SIZE)
+        while len(self.postings.get(word, ())) > _POSTINGS_COUNTED_PER_BATCH:
+            self._count_postings(word, _POSTINGS_COUNTED_PER_BATCH)
             yield pause()
 
     def term_frequencies(self, word: str) -> Mapping[int, int]:
@@ -216,11 +225,11 @@ class TextColumn:
     def _group_by_stem(self, words: Sequence[str]) -> None:
         with index_update_budget(budget()):
             for word in words:
-                if _remove_from_group(self._unstemmed_words, word[:1], word):
+                if _remove_word_from_group(self._unstemmed_words, word[:1], word):
                     self._words_by_stem.setdefault(stem_of(word), set()).add(word)
 
 
-def _remove_from_group(groups: dict[str, set[str]], name: str, word: str) -> bool:
+def _remove_word_from_group(groups: dict[str, set[str]], name: str, word: str) -> bool:
     """Remove a word from a group, dropping the group if empty. Return whether it was found."""
     group = groups.get(name)
     if group is None or word not in group:
@@ -236,7 +245,9 @@ class TagColumn:
 
     def __init__(self, field: Field) -> None:
         self.field = field
-        self._separator = None if field.separator is None else decode_lossless(field.separator)
+        self._separator = (
+            None if field.tag_separator is None else decode_lossless(field.tag_separator)
+        )
         #: A cache of parsed values. Most values repeat, and can then share their tags.
         self._parse_cache: dict[bytes, Sequence[str]] = {}
         self.clear()
@@ -247,14 +258,18 @@ class TagColumn:
         self.record_count = 0
 
     @property
-    def documents(self) -> Set[int]:
+    def doc_ids(self) -> Set[int]:
         return self._tags.keys()
 
     def estimate_bytes(self) -> int:
-        records = _RECORD_BYTES * self.record_count
-        return _DOCUMENT_BYTES * len(self._tags) + _TERM_BYTES * len(self.postings) + records
+        records = _TAG_OR_COORDINATE_BYTES * self.record_count
+        return (
+            _DOCUMENT_OVERHEAD_BYTES * len(self._tags)
+            + _DISTINCT_TERM_OVERHEAD_BYTES * len(self.postings)
+            + records
+        )
 
-    def parse(self, value: bytes) -> Sequence[str]:
+    def parse_hash_value(self, value: bytes) -> Sequence[str]:
         tags = self._parse_cache.get(value)
         if tags is None:
             tags = self._split_tags(decode_lossless(value))
@@ -318,7 +333,7 @@ class SortedNumbers:
                 index = bisect_right(values, value)
                 values.insert(index, value)
                 doc_ids.insert(index, doc_id)
-                if len(doc_ids) > _BUCKET_SIZE_MAX:
+                if len(doc_ids) > _NUMBER_BUCKET_SIZE_MAX:
                     half = len(doc_ids) // 2
                     buckets.insert(bucket_index, (values[:half], doc_ids[:half]))
                     last_values.insert(bucket_index, values[half - 1])
@@ -339,7 +354,7 @@ class SortedNumbers:
                 self._bucket_last_doc_ids[bucket_index],
             )
 
-    def between(
+    def doc_ids_in_range(
         self, low: float, high: float, *, is_low_exclusive: bool, is_high_exclusive: bool
     ) -> Set[int]:
         """Return the documents with a value in a range.
@@ -377,13 +392,13 @@ class NumericColumn:
         self.sorted_values = SortedNumbers()
 
     @property
-    def documents(self) -> Set[int]:
+    def doc_ids(self) -> Set[int]:
         return self.values_by_doc.keys()
 
     def estimate_bytes(self) -> int:
-        return (_DOCUMENT_BYTES + _WORD_BYTES) * len(self.values_by_doc)
+        return (_DOCUMENT_OVERHEAD_BYTES + _FREQUENCY_OR_NUMBER_BYTES) * len(self.values_by_doc)
 
-    def parse(self, value: bytes) -> Sequence[float]:
+    def parse_hash_value(self, value: bytes) -> Sequence[float]:
         number = parse_float(value)
         if number is None:
             raise ValueError("the value is not a number")
@@ -423,17 +438,17 @@ class GeoColumn:
         self.latitudes = SortedNumbers()
 
     @property
-    def documents(self) -> Set[int]:
+    def doc_ids(self) -> Set[int]:
         return self.positions.keys()
 
     def estimate_bytes(self) -> int:
-        return (_DOCUMENT_BYTES + 2 * _RECORD_BYTES) * len(self.positions)
+        return (_DOCUMENT_OVERHEAD_BYTES + 2 * _TAG_OR_COORDINATE_BYTES) * len(self.positions)
 
-    def parse(self, value: bytes) -> Sequence[GeoPosition]:
-        return (read_position(value),)
+    def parse_hash_value(self, value: bytes) -> Sequence[GeoPosition]:
+        return (parse_position(value),)
 
     def parse_json(self, values: Sequence[Any]) -> Sequence[GeoPosition]:
-        return [read_position(encode_lossless(text)) for text in flatten_to_strings(values)]
+        return [parse_position(encode_lossless(text)) for text in flatten_to_strings(values)]
 
     def _indexed_latitudes(self, positions: Sequence[GeoPosition]) -> Set[float]:
         return {latitude for _, latitude in positions if self.field.is_indexed}

@@ -24,7 +24,7 @@ from .searching import resp3_results_reply
 #: A row formatted for the reply.
 FormattedRow = dict[bytes, Any]
 
-_SCRATCH_KEY: Final = "ft.cursors"
+_CURSORS_SCRATCH_KEY: Final = "ft.cursors"
 _DEFAULT_PAGE_ROWS: Final = 1000
 _IDLE_MAX_MS: Final = 300_000
 #: Limits for all cursors of a database combined.
@@ -36,7 +36,7 @@ _TOTAL_CURSOR_BYTES_MAX: Final = 256 * 1024 * 1024
 class CursorOptions:
     """The options of WITHCURSOR."""
 
-    count: int = _DEFAULT_PAGE_ROWS
+    page_size: int = _DEFAULT_PAGE_ROWS
     max_idle_ms: int = _IDLE_MAX_MS
 
 
@@ -45,7 +45,7 @@ def parse_cursor_options(args: ArgReader) -> CursorOptions:
     options = CursorOptions()
     while True:
         if args.accept(b"COUNT"):
-            options.count = args.take_integer("COUNT") or _DEFAULT_PAGE_ROWS
+            options.page_size = args.take_integer("COUNT") or _DEFAULT_PAGE_ROWS
         elif args.accept(b"MAXIDLE"):
             options.max_idle_ms = min(args.take_integer("MAXIDLE") or _IDLE_MAX_MS, _IDLE_MAX_MS)
         else:
@@ -57,10 +57,10 @@ class Cursor:
     """The rows that have not been read yet."""
 
     index_name: bytes
-    prefixes: list[bytes]
+    index_key_prefixes: list[bytes]
     options: CursorOptions
-    rows: deque[FormattedRow]
-    total: int
+    unread_rows: deque[FormattedRow]
+    total_result_count: int
     size_bytes: int
     warnings: list[str]
     last_used_ms: int = 0
@@ -78,7 +78,7 @@ def rows_reply(total: int, rows: list[FormattedRow], warnings: list[str]) -> Any
 class Cursors(dict[int, Cursor]):
     """The cursors of a database, by number."""
 
-    def expire(self, now_ms: int) -> None:
+    def delete_idle(self, now_ms: int) -> None:
         """Delete cursors that have been idle for too long."""
         for cursor_id, cursor in [*self.items()]:
             if now_ms - cursor.last_used_ms > cursor.options.max_idle_ms:
@@ -91,8 +91,8 @@ class Cursors(dict[int, Cursor]):
 
 def active_cursors() -> Cursors:
     """Return the unexpired cursors of the client's database."""
-    cursors: Cursors = scratch().setdefault(_SCRATCH_KEY, Cursors())
-    cursors.expire(now_ms())
+    cursors: Cursors = scratch().setdefault(_CURSORS_SCRATCH_KEY, Cursors())
+    cursors.delete_idle(now_ms())
     return cursors
 
 
@@ -108,7 +108,7 @@ def cursor_stats(index_name: bytes) -> dict[str, int]:
 
 def delete_cursors(database_scratch: dict[Any, Any], index_name: bytes | None = None) -> None:
     """Delete the cursors of an index, or all cursors if no index is given."""
-    cursors: dict[int, Cursor] = database_scratch.get(_SCRATCH_KEY, {})
+    cursors: dict[int, Cursor] = database_scratch.get(_CURSORS_SCRATCH_KEY, {})
     for cursor_id, cursor in [*cursors.items()]:
         if index_name in (None, cursor.index_name):
             del cursors[cursor_id]
@@ -120,7 +120,7 @@ def first_page(cursor: Cursor) -> list[Any]:
     Raise Error if that would exceed the limits for cursors.
     """
     cursors = active_cursors()
-    if len(cursor.rows) > cursor.options.count:
+    if len(cursor.unread_rows) > cursor.options.page_size:
         if len(cursors) >= _CURSOR_COUNT_MAX:
             raise Error(f"Too many cursors allocated: there can be {_CURSOR_COUNT_MAX}", "")
         # A read-only client must not be able to cause all keys to be evicted.
@@ -131,18 +131,21 @@ def first_page(cursor: Cursor) -> list[Any]:
             raise Error(f"the rows of all cursors would take more than {limit_bytes} bytes")
         check_memory(cursor.size_bytes)
     # 52 random bits are unguessable, but still fit in a JavaScript number.
-    return _next_page(random_generator().getrandbits(52) + 1, cursor, cursor.options.count)
+    return _next_page(random_generator().getrandbits(52) + 1, cursor, cursor.options.page_size)
 
 
 def _next_page(cursor_id: int, cursor: Cursor, count: int) -> list[Any]:
-    rows = [cursor.rows.popleft() for _ in range(min(count, len(cursor.rows)))]
+    rows = [cursor.unread_rows.popleft() for _ in range(min(count, len(cursor.unread_rows)))]
     cursor.last_used_ms = now_ms()
     cursors = active_cursors()
     cursors[cursor_id] = cursor
-    if not cursor.rows:
+    if not cursor.unread_rows:
         del cursors[cursor_id]
     update_memory_usage()
-    return [rows_reply(cursor.total, rows, cursor.warnings), cursor_id if cursor.rows else 0]
+    return [
+        rows_reply(cursor.total_result_count, rows, cursor.warnings),
+        cursor_id if cursor.unread_rows else 0,
+    ]
 
 
 @command(
@@ -160,7 +163,7 @@ def ft_cursor(*arguments: bytes) -> Any:
         raise Error(
             f"Cursor not found, id: {cursor_id}" if is_read else "Cursor does not exist", ""
         )
-    check_permissions(cursor.prefixes)
+    check_permissions(cursor.index_key_prefixes)
     count = args.take_integer("COUNT") if args.accept(b"COUNT") else 0
     if args:
         raise Error("syntax error")
@@ -168,4 +171,4 @@ def ft_cursor(*arguments: bytes) -> Any:
         del active_cursors()[cursor_id]
         update_memory_usage()
         return OK
-    return _next_page(cursor_id, cursor, count or cursor.options.count)
+    return _next_page(cursor_id, cursor, count or cursor.options.page_size)

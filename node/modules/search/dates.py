@@ -10,7 +10,7 @@ from ....extension import Error
 _SECONDS_PER_DAY: Final = 86400
 #: The end of the year 9999.
 _TIMESTAMP_MAX: Final = 253402300800
-_TEMPLATE_BYTES_MAX: Final = 128
+_TIME_FORMAT_BYTES_MAX: Final = 128
 _MONTHS: Final = (
     *(b"January", b"February", b"March", b"April", b"May", b"June", b"July", b"August"),
     *(b"September", b"October", b"November", b"December"),
@@ -73,7 +73,7 @@ def format_time(seconds: float, template: bytes) -> bytes | None:
 
     Raise Error for unsupported format codes.
     """
-    if not abs(seconds) < _TIMESTAMP_MAX or len(template) > _TEMPLATE_BYTES_MAX:
+    if not abs(seconds) < _TIMESTAMP_MAX or len(template) > _TIME_FORMAT_BYTES_MAX:
         return None
     date, seconds_of_day = _date_from_timestamp(seconds), floor(seconds) % _SECONDS_PER_DAY
     month, weekday = _MONTHS[date.month], _WEEKDAYS[date.weekday]

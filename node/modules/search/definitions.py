@@ -35,15 +35,15 @@ from .fanout import (
     SCHEMA_POSITION,
     ShardBroadcaster,
     all_index_names,
-    authorize,
     broadcast_change,
     check_permissions,
-    definition_sort_key,
-    identity_of,
+    definition_version_sort_key,
+    local_index_id,
     local_tombstones,
-    new_identity,
+    new_definition_id,
     read_all_shards,
     record_tombstones,
+    resolve_and_authorize_index,
 )
 from .index import ALIAS_METADATA_PREFIX, INDEX_METADATA_PREFIX, Index, find_index, require_index
 from .pacing import Suspendable, map_in_batches
@@ -53,7 +53,7 @@ from .vectors import VectorColumn, load_vector_backend
 
 _UNKNOWN_INDEX_ERROR: Final = "Unknown Index name"
 #: A wildcard that matches the identity of any alias.
-_ANY_IDENTITY: Final = b"*"
+_ANY_ALIAS_ID: Final = b"*"
 _MB: Final = 1024 * 1024
 _GC_STAT_NAMES: Final = (
     *(b"bytes_collected", b"total_ms_run", b"total_cycles", b"average_cycle_time_ms"),
@@ -62,17 +62,17 @@ _GC_STAT_NAMES: Final = (
 
 
 #: The only non-numeric entry in a shard's statistics. It holds a reason and a key.
-_LAST_ERROR: Final = b"last_error"
+_LAST_ERROR_STAT_NAME: Final = b"last_error"
 
 
 class _IndexSummary(NamedTuple):
     """An index's definition and statistics, as reported by the shards."""
 
-    identity: bytes
+    index_id: bytes
     name: bytes
     schema: Schema
     #: Each shard's statistics, as (name, number) pairs.
-    figures: list[Any]
+    shard_stats: list[Any]
 
 
 def _fetch_summary(
@@ -88,17 +88,17 @@ def reset_indexes(change: Change) -> None:
     """Clear all indexes before the node feeds them every key again."""
     delete_cursors(change.scratch)
     for name, each in change.metadata.items():
-        if isinstance(each.value, Index):
-            each.value.clear()
-        elif each.value is None and name.startswith(INDEX_METADATA_PREFIX):
+        if isinstance(each.built_object, Index):
+            each.built_object.clear()
+        elif each.built_object is None and name.startswith(INDEX_METADATA_PREFIX):
             # The definition was loaded from a snapshot.
             try:
-                each.value = Index(
+                each.built_object = Index(
                     name.removeprefix(INDEX_METADATA_PREFIX),
-                    parse_schema(each.command[SCHEMA_POSITION:]),
+                    parse_schema(each.recreate_command[SCHEMA_POSITION:]),
                 )
             except Error as failure:
-                each.value = failure  # Reported by the next search; numpy may be missing.
+                each.built_object = failure  # Reported by the next search; numpy may be missing.
 
 
 # --- creating and deleting -----------------------------------------------------------------------
@@ -108,7 +108,7 @@ def _create_local_index(args: Sequence[bytes]) -> Suspendable[bool]:
     reader = ArgReader(args)
     identity, name = reader.take("CREATE"), reader.take("CREATE")
     schema = parse_schema([*reader.take_remaining()])
-    if any(field.vector for field in schema.fields):
+    if any(field.vector_parameters for field in schema.fields):
         yield run_in_thread(load_vector_backend)
     definition, old = (
         (b"_FT.CHANGE", b"CREATE", *args),
@@ -118,14 +118,15 @@ def _create_local_index(args: Sequence[bytes]) -> Suspendable[bool]:
         old is None
         # This node missed an FT.ALTER.
         or (
-            identity_of(name) == identity
-            and definition_sort_key(definition) > definition_sort_key(old.command)
+            local_index_id(name) == identity
+            and definition_version_sort_key(definition)
+            > definition_version_sort_key(old.recreate_command)
         )
     ):
         return False
     index = Index(name, schema)
     if old is not None or not schema.skips_initial_scan:
-        index.scan()
+        index.queue_existing_keys()
     set_metadata(INDEX_METADATA_PREFIX + name, definition, index)
     return True
 
@@ -138,10 +139,10 @@ def _create_local_index(args: Sequence[bytes]) -> Suspendable[bool]:
 def ft_create(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Create an index of hashes or JSON documents."""
     check_permissions(parse_schema(args).prefixes)
-    yield from authorize(
+    yield from resolve_and_authorize_index(
         ShardBroadcaster(), name
     )  # The index would shadow an alias with this name.
-    if not (yield from broadcast_change(b"CREATE", new_identity(), name, *args)):
+    if not (yield from broadcast_change(b"CREATE", new_definition_id(), name, *args)):
         raise Error("Index already exists", "")
     yield from _index_existing_keys(name)
     return OK
@@ -153,7 +154,7 @@ def _index_existing_keys(name: bytes) -> Suspendable[None]:
         yield from require_index(name).finish_indexing()
 
 
-def _delete_documents(args: Sequence[bytes]) -> Suspendable[bool]:
+def _delete_all_indexed_keys(args: Sequence[bytes]) -> Suspendable[bool]:
     index = find_index(ArgReader(args).take("EMPTY"))
     if index is None:
         return False
@@ -165,14 +166,14 @@ def _delete_documents(args: Sequence[bytes]) -> Suspendable[bool]:
 def _drop_local_index(args: Sequence[bytes]) -> Suspendable[bool]:
     reader = ArgReader(args)
     identity, name = reader.take("DROP"), reader.take("DROP")
-    exists_locally = identity_of(name) == identity
+    exists_locally = local_index_id(name) == identity
     if is_clustered():
         yield from record_tombstones([identity])
     if not exists_locally:
         return False
     for each, entry in [*metadata().items()]:
-        if each.startswith(ALIAS_METADATA_PREFIX) and entry.command[-1] == name:
-            yield from _delete_alias(entry.command[IDENTITY_POSITION:SCHEMA_POSITION])
+        if each.startswith(ALIAS_METADATA_PREFIX) and entry.recreate_command[-1] == name:
+            yield from _delete_alias(entry.recreate_command[IDENTITY_POSITION:SCHEMA_POSITION])
     delete_cursors(scratch(), name)
     delete_metadata(INDEX_METADATA_PREFIX + name, (b"_FT.CHANGE", b"DROP", identity, name))
     return True
@@ -187,14 +188,14 @@ def ft_dropindex(name: bytes, has_documents: bool = False):  # type: ignore[no-u
         # Delete the keys first: once one node has dropped the index, any search propagates the
         # drop.
         yield from broadcast_change(b"EMPTY", index.name)
-    yield from broadcast_change(b"DROP", index.identity, index.name)
+    yield from broadcast_change(b"DROP", index.index_id, index.name)
     return OK
 
 
 @command("FT.DEL index key [DD]", "write")
 def ft_del(call: Call, name: bytes, key: bytes, has_document: bool = False) -> Any:
     """Delete a document, like DEL. Used by redis-py's `ft_del`."""
-    if (yield from authorize(ShardBroadcaster(), name, trust_local=True)) is None:
+    if (yield from resolve_and_authorize_index(ShardBroadcaster(), name, trust_local=True)) is None:
         raise Error(f"{decode_for_display(name)}: no such index", "")
     return call("DEL", key)
 
@@ -205,14 +206,14 @@ def _alter_local_index(args: Sequence[bytes]) -> Suspendable[bool]:
     if index is None:
         return False
     fields = with_parsed_fields(evolve(index.schema, fields=()), ArgReader(added)).fields
-    if any(field.vector for field in fields):
+    if any(field.vector_parameters for field in fields):
         yield run_in_thread(load_vector_backend)
         index = require_index(name)
     if is_clustered() and all(field in index.schema.fields for field in fields):
         return True  # A search has already propagated these fields.
     changed = Index(index.name, with_parsed_fields(index.schema, ArgReader(added)))
-    changed.scan()
-    definition = (*metadata()[INDEX_METADATA_PREFIX + index.name].command, *added)
+    changed.queue_existing_keys()
+    definition = (*metadata()[INDEX_METADATA_PREFIX + index.name].recreate_command, *added)
     set_metadata(
         INDEX_METADATA_PREFIX + index.name,
         definition,
@@ -249,10 +250,10 @@ def _set_alias(args: Sequence[bytes]) -> Suspendable[bool]:
     identity, alias, name = (reader.take("ALIAS") for _ in range(3))
     old = metadata().get(ALIAS_METADATA_PREFIX + alias)
     if identity in local_tombstones() or (
-        old is not None and old.command[IDENTITY_POSITION] == identity
+        old is not None and old.recreate_command[IDENTITY_POSITION] == identity
     ):
         return False
-    yield from _delete_alias((_ANY_IDENTITY, alias))
+    yield from _delete_alias((_ANY_ALIAS_ID, alias))
     set_metadata(
         ALIAS_METADATA_PREFIX + alias, (b"_FT.CHANGE", b"ALIAS", identity, alias, name), None
     )
@@ -263,10 +264,10 @@ def _delete_alias(args: Sequence[bytes]) -> Suspendable[bool]:
     reader = ArgReader(args)
     identity, alias = reader.take("UNALIAS"), reader.take("UNALIAS")
     old = metadata().get(ALIAS_METADATA_PREFIX + alias)
-    if old is None or identity not in (_ANY_IDENTITY, old.command[IDENTITY_POSITION]):
+    if old is None or identity not in (_ANY_ALIAS_ID, old.recreate_command[IDENTITY_POSITION]):
         return False
     if is_clustered():
-        yield from record_tombstones(old.command[IDENTITY_POSITION:NAME_POSITION])
+        yield from record_tombstones(old.recreate_command[IDENTITY_POSITION:NAME_POSITION])
     delete_metadata(ALIAS_METADATA_PREFIX + alias, (b"_FT.CHANGE", b"UNALIAS", identity, alias))
     return True
 
@@ -274,7 +275,7 @@ def _delete_alias(args: Sequence[bytes]) -> Suspendable[bool]:
 @command("FT.ALIASADD alias index", "write denyoom -@write")
 def ft_aliasadd(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
     """Add an alias for an index."""
-    yield from authorize(ShardBroadcaster(), alias)
+    yield from resolve_and_authorize_index(ShardBroadcaster(), alias)
     if ALIAS_METADATA_PREFIX + alias in metadata():
         raise Error("Alias already exists", "")
     return (yield from ft_aliasupdate(alias, name))
@@ -283,19 +284,19 @@ def ft_aliasadd(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
 @command("FT.ALIASUPDATE alias index", "write denyoom -@write")
 def ft_aliasupdate(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
     """Add an alias for an index, or move an existing alias to it."""
-    old = yield from authorize(ShardBroadcaster(), alias)
+    old = yield from resolve_and_authorize_index(ShardBroadcaster(), alias)
     index = yield from _fetch_summary(name, "{}: no such index")
     if old is not None and old[NAME_POSITION] == alias:
         raise Error("Alias conflicts with an existing index name", "")
-    yield from broadcast_change(b"ALIAS", new_identity(), alias, index.name)
+    yield from broadcast_change(b"ALIAS", new_definition_id(), alias, index.name)
     return OK
 
 
 @command("FT.ALIASDEL alias", "write -@write")
 def ft_aliasdel(alias: bytes):  # type: ignore[no-untyped-def]
     """Delete an alias of an index."""
-    yield from authorize(ShardBroadcaster(), alias)
-    if not (yield from broadcast_change(b"UNALIAS", _ANY_IDENTITY, alias)):
+    yield from resolve_and_authorize_index(ShardBroadcaster(), alias)
+    if not (yield from broadcast_change(b"UNALIAS", _ANY_ALIAS_ID, alias)):
         raise Error("Alias does not exist", "")
     return OK
 
@@ -303,7 +304,7 @@ def ft_aliasdel(alias: bytes):  # type: ignore[no-untyped-def]
 CHANGE_HANDLERS.update(
     {
         b"CREATE": _create_local_index,
-        b"EMPTY": _delete_documents,
+        b"EMPTY": _delete_all_indexed_keys,
         b"DROP": _drop_local_index,
         b"ALTER": _alter_local_index,
         b"ALIAS": _set_alias,
@@ -335,19 +336,19 @@ def _collect_shard_stats(index: Index, args: Sequence[bytes]) -> Suspendable[lis
         "terms": sum(len(each.postings) for each in texts),
         "records": sum(each.record_count for each in texts),
         "vector_bytes": vectors,
-        "table_bytes": index.table_bytes,
+        "table_bytes": index.bytes_excluding_columns,
     }
     pairs: list[list[Any]] = [[name.encode(), number] for name, number in stats.items()]
     if index.failure_count:
-        pairs.append([_LAST_ERROR, [index.last_error, index.last_error_key]])
+        pairs.append([_LAST_ERROR_STAT_NAME, [index.last_error, index.last_error_key]])
     entry = metadata().get(INDEX_METADATA_PREFIX + index.name)
-    return [[] if entry is None else [*entry.command[IDENTITY_POSITION:]], pairs]
+    return [[] if entry is None else [*entry.recreate_command[IDENTITY_POSITION:]], pairs]
 
 
 READ_HANDLERS[b"COUNT"] = _collect_shard_stats
 
 
-def _with_status_keys(parts: Mapping[bytes, Any]) -> dict[Status, Any]:
+def _keys_as_simple_strings(parts: Mapping[bytes, Any]) -> dict[Status, Any]:
     return {Status(name): value for name, value in parts.items()}
 
 
@@ -360,7 +361,7 @@ def _merge_shard_stats(shards: Sequence[Any]) -> Mapping[bytes, Any]:
     total: Counter[str] = Counter()
     error = error_key = b"N/A"
     for stats in map(dict, shards):
-        error, error_key = stats.pop(_LAST_ERROR, (error, error_key))
+        error, error_key = stats.pop(_LAST_ERROR_STAT_NAME, (error, error_key))
         total.update({name.decode(): number for name, number in stats.items()})
     inverted_bytes = total["memory"] - total["vector_bytes"] - total["table_bytes"]
     return {
@@ -388,8 +389,8 @@ def _merge_shard_stats(shards: Sequence[Any]) -> Mapping[bytes, Any]:
         b"indexing": 0,
         b"percent_indexed": 1.0,
         b"number_of_uses": total["queries"] // len(shards),
-        b"gc_stats": _with_status_keys(dict.fromkeys(_GC_STAT_NAMES, 0)),
-        b"cursor_stats": _with_status_keys(
+        b"gc_stats": _keys_as_simple_strings(dict.fromkeys(_GC_STAT_NAMES, 0)),
+        b"cursor_stats": _keys_as_simple_strings(
             {
                 # A cursor's rows are all computed up front, so it is always idle.
                 b"global_idle": total["all_cursors"],
@@ -400,7 +401,7 @@ def _merge_shard_stats(shards: Sequence[Any]) -> Mapping[bytes, Any]:
         ),
         b"geoshapes_sz_mb": 0.0,
         b"cleaning": 0,
-        b"Index Errors": _with_status_keys(
+        b"Index Errors": _keys_as_simple_strings(
             {
                 b"indexing failures": total["failures"],
                 b"last indexing error": Status(error),
@@ -415,7 +416,7 @@ def ft_info(name: bytes):  # type: ignore[no-untyped-def]
     """Return an index's definition, size and memory usage."""
     _, name, schema, stats = yield from _fetch_summary(name)
     definition = {
-        Status(b"key_type"): Status(schema.type),
+        Status(b"key_type"): Status(schema.document_type),
         Status(b"prefixes"): [*map(Status, schema.prefixes)],
         Status(b"default_score"): schema.default_score,
     }
@@ -424,7 +425,7 @@ def ft_info(name: bytes):  # type: ignore[no-untyped-def]
         Status(b"index_options"): [],
         Status(b"index_definition"): definition,
         Status(b"attributes"): [_describe_field(field) for field in schema.fields],
-        **_with_status_keys(_merge_shard_stats(stats)),
+        **_keys_as_simple_strings(_merge_shard_stats(stats)),
     }
     if schema.has_custom_stop_words:
         reply[Status(b"stopwords_list")] = sorted(schema.stop_words)
@@ -460,24 +461,24 @@ def _describe_field(field: Field) -> Any:
     if field.type == b"TEXT":
         pairs[b"WEIGHT"] = field.weight
     elif field.type == b"TAG":
-        pairs[b"SEPARATOR"] = Status(field.separator or b"")
-    elif field.vector is not None:
-        pairs[b"algorithm"] = Status(field.vector.algorithm)
-        pairs[b"data_type"] = Status(field.vector.element_type)
-        pairs[b"dim"] = field.vector.dimensions
-        pairs[b"distance_metric"] = Status(field.vector.metric)
-        if field.vector.algorithm == b"HNSW":
-            tuning_parameters = field.vector.tuning_parameters
+        pairs[b"SEPARATOR"] = Status(field.tag_separator or b"")
+    elif field.vector_parameters is not None:
+        pairs[b"algorithm"] = Status(field.vector_parameters.algorithm)
+        pairs[b"data_type"] = Status(field.vector_parameters.element_type)
+        pairs[b"dim"] = field.vector_parameters.dimensions
+        pairs[b"distance_metric"] = Status(field.vector_parameters.metric)
+        if field.vector_parameters.algorithm == b"HNSW":
+            tuning_parameters = field.vector_parameters.tuning_parameters
             pairs[b"M"] = parse_integer(tuning_parameters.get(b"M", b"16"))
             pairs[b"ef_construction"] = parse_integer(
                 tuning_parameters.get(b"EF_CONSTRUCTION", b"200")
             )
-        elif field.vector.algorithm == b"SVS-VAMANA":
-            pairs |= _vamana_parameters(field.vector.tuning_parameters)
+        elif field.vector_parameters.algorithm == b"SVS-VAMANA":
+            pairs |= _vamana_parameters(field.vector_parameters.tuning_parameters)
     flags = [Status(flag) for flag, has in _field_flags(field).items() if has]
     if resp_version() < 3:
         return [item for name, value in pairs.items() for item in (Status(name), value)] + flags
-    return {**_with_status_keys(pairs), Status(b"flags"): flags}
+    return {**_keys_as_simple_strings(pairs), Status(b"flags"): flags}
 
 
 def _field_flags(field: Field) -> Mapping[bytes, bool]:
@@ -485,7 +486,7 @@ def _field_flags(field: Field) -> Mapping[bytes, bool]:
         b"CASESENSITIVE": field.is_case_sensitive,
         b"SORTABLE": field.is_sortable,
         b"UNF": field.sorts_unnormalized,
-        b"NOSTEM": not field.has_stems,
+        b"NOSTEM": not field.uses_stemming,
         b"NOINDEX": not field.is_indexed,
         b"WITHSUFFIXTRIE": field.has_suffix_trie,
         b"INDEXEMPTY": field.indexes_empty,

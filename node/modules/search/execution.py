@@ -12,13 +12,13 @@ from .syntax import QueryParser, with_slop
 from .vector_queries import VectorQuery
 
 #: The number of top results that can disappear during a query before a full sort is needed.
-_SPARE: Final = 100
+_EXTRA_TOP_RESULTS: Final = 100
 
 
 class _InKeysFilter(QueryNode):
     """The INKEYS filter."""
 
-    kind = "IDS"
+    profile_type_name = "IDS"
 
     def __init__(self, keys: Sequence[bytes]) -> None:
         self._keys = keys
@@ -35,7 +35,7 @@ def parse_query(index: Index, request: SearchRequest) -> QueryNode:
     """Parse a request's query and combine it with its filters. Raise Error if invalid."""
     root = QueryParser(request.query, request.parameters, index.schema.stop_words).parse()
     root = with_slop(root, request.slop, is_in_order=request.is_in_order)
-    filters = request.filters + ([] if request.keys is None else [_InKeysFilter(request.keys)])
+    filters = request.filters + ([] if request.inkeys is None else [_InKeysFilter(request.inkeys)])
     if not filters:
         return root
     if not isinstance(root, VectorQuery):
@@ -51,25 +51,29 @@ class QueryExecution:
 
     def __init__(self, index: Index, request: SearchRequest, root: QueryNode | None = None) -> None:
         self.index, self.root = index, root or parse_query(index, request)
-        self.search = SearchContext(index, request.has_stems, request.text_fields, request.scorer)
+        self.search_context = SearchContext(
+            index, request.uses_stemming, request.infields, request.scorer
+        )
         budget().start_timeout(request.timeout_ms)
 
     @property
-    def nearest(self) -> VectorQuery | None:
+    def knn_clause(self) -> VectorQuery | None:
         """The query's trailing KNN clause, if any."""
         return (
             self.root
-            if isinstance(self.root, VectorQuery) and self.root.count is not None
+            if isinstance(self.root, VectorQuery) and self.root.knn_k is not None
             else None
         )
 
-    def find(self, on_batch: Callable[[list[int]], object]) -> Suspendable[Set[int]]:
+    def find_matching_doc_ids(
+        self, on_batch: Callable[[list[int]], object]
+    ) -> Suspendable[Set[int]]:
         """Return the documents that match at the time this returns.
 
         `on_batch` is called with all of them in batches. It may also receive documents that have
         since been removed.
         """
-        search, index, started_ns = self.search, self.index, monotonic_ns()
+        search, index, started_ns = self.search_context, self.index, monotonic_ns()
         seen: set[int] = set()
 
         def visit(doc_ids: Iterable[int]) -> None:
@@ -77,7 +81,7 @@ class QueryExecution:
             seen.update(live_ids)
             on_batch(live_ids)
 
-        yield from self.root.prepare(search)
+        yield from self.root.precompute_matches(search)
         version = index.version
         yield from run_in_batches(sorted(self.root.match(search)), visit)
         if index.version != version:
@@ -90,8 +94,11 @@ class QueryExecution:
     def scores_of(self, doc_ids: Sequence[int]) -> dict[int, float]:
         """Return the relevance scores of these documents."""
         scores = dict.fromkeys(doc_ids, 0.0)
-        scores.update(self.root.rank(self.search, {*doc_ids}))
-        finish, factor = self.search.scorer.finish, self.index.schema.default_score
+        scores.update(self.root.score_documents(self.search_context, {*doc_ids}))
+        finish, factor = (
+            self.search_context.scorer.transform_total_score,
+            self.index.schema.default_score,
+        )
         if finish is None and factor == 1:
             return scores
         return {doc_id: factor * (finish or float)(score) for doc_id, score in scores.items()}
@@ -118,12 +125,14 @@ class QueryExecution:
             if count:
                 values.update(zip(doc_ids, order(doc_ids), strict=True))
                 top_candidates.extend(doc_ids)
-            if len(top_candidates) > 2 * (count + _SPARE):
-                top_candidates[:] = ordered(top_candidates)[: count + _SPARE]
+            if len(top_candidates) > 2 * (count + _EXTRA_TOP_RESULTS):
+                top_candidates[:] = ordered(top_candidates)[: count + _EXTRA_TOP_RESULTS]
 
-        found = yield from self.find(on_batch)
+        found = yield from self.find_matching_doc_ids(on_batch)
         remaining = [*filter(found.__contains__, top_candidates)]
-        chosen = ordered(found if len(top_candidates) - len(remaining) > _SPARE else remaining)
+        chosen = ordered(
+            found if len(top_candidates) - len(remaining) > _EXTRA_TOP_RESULTS else remaining
+        )
         return len(found), [(doc_id, values[doc_id]) for doc_id in chosen[:count]]
 
     def top_matches_by_score(self, count: int) -> Suspendable[list[tuple[int, float]]]:

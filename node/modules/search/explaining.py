@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ....extension import Error, Status, command, monotonic_ns, resp_version
-from .aggregating import aggregate_reply, parse_aggregate_request
+from .aggregating import parse_aggregate_request, run_pipeline_and_reply
 from .execution import QueryExecution
 from .fanout import READ_HANDLERS, read_all_shards, search_all_shards
 from .index import Index
@@ -21,7 +21,7 @@ _NS_PER_MS: Final = 1e6
 def _explain_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[list[bytes]]:
     yield from ()
     finder = QueryExecution(index, parse_search_request(args))
-    return [*map(encode_lossless, finder.root.explain(finder.search))]
+    return [*map(encode_lossless, finder.root.explain(finder.search_context))]
 
 
 READ_HANDLERS[b"EXPLAIN"] = _explain_on_shard
@@ -65,8 +65,8 @@ def _profile_on_shard(index: Index, arguments: Sequence[bytes]) -> Suspendable[l
         else parse_aggregate_request(query_args).request
     )
     finder = QueryExecution(index, request)
-    yield from finder.root.prepare(finder.search)
-    parts = _profile_query_node(finder.root, finder.search)
+    yield from finder.root.precompute_matches(finder.search_context)
+    parts = _profile_query_node(finder.root, finder.search_context)
     started_ns = monotonic_ns()
     answer = yield from READ_HANDLERS[query_type](index, query_args)
     elapsed_ms = (monotonic_ns() - started_ns) / _NS_PER_MS
@@ -80,7 +80,7 @@ def _profile_query_node(node: QueryNode, search: SearchContext) -> dict[str, Any
     started_ns = monotonic_ns()
     count = len(node.match(search))
     profile = {
-        "Type": node.kind,
+        "Type": node.profile_type_name,
         "Time": (monotonic_ns() - started_ns) / _NS_PER_MS,
         "Counter": count,
     }
@@ -101,7 +101,7 @@ def ft_profile(name: bytes, *arguments: bytes):  # type: ignore[no-untyped-def]
     if query_type == b"SEARCH":
         results = search_reply(parse_search_request(query_args), answers, warnings)
     else:
-        results = yield from aggregate_reply(
+        results = yield from run_pipeline_and_reply(
             name, parse_aggregate_request(query_args), answers, warnings
         )
     coordinator_profile = {"Total Coordinator time": (monotonic_ns() - started_ns) / _NS_PER_MS}

@@ -7,11 +7,11 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NoReturn
 
 from ....extension import Error, budget
-from .functions import FUNCTIONS, Value, as_number, as_text, is_true
+from .functions import FUNCTIONS, RowValue, as_number, as_text, is_true
 from .tokenizing import decode_lossless, unescape
 
-Row = Mapping[bytes, Value]
-Expression = Callable[[Row], Value]
+Row = Mapping[bytes, RowValue]
+Expression = Callable[[Row], RowValue]
 
 _TOKEN: Final = re.compile(
     r"""\s*(?:
@@ -27,15 +27,15 @@ _DEPTH_MAX: Final = 50
 #: Limits recursion: `1+2+3` is evaluated as `(1+2)+3`, with a nested call per operator.
 _OPERATORS_MAX: Final = 300
 #: The number of bytes that a function processes per budget step.
-_BYTES_PER_STEP: Final = 256
+_BYTES_PER_BUDGET_STEP: Final = 256
 #: The budget cost of parsing an operand.
-_PARSING_STEPS: Final = 10
+_OPERAND_PARSE_BUDGET_STEPS: Final = 10
 
 
 def _arithmetic_operator(
     calculate: Callable[[float, float], float],
-) -> Callable[[Value, Value], Value]:
-    def run(left: Value, right: Value) -> Value:
+) -> Callable[[RowValue, RowValue], RowValue]:
+    def run(left: RowValue, right: RowValue) -> RowValue:
         one, other = as_number(left), as_number(right)
         if one is None or other is None:
             return None
@@ -48,8 +48,10 @@ def _arithmetic_operator(
     return run
 
 
-def _comparison_operator(compare: Callable[[Any, Any], bool]) -> Callable[[Value, Value], Value]:
-    def run(left: Value, right: Value) -> Value:
+def _comparison_operator(
+    compare: Callable[[Any, Any], bool],
+) -> Callable[[RowValue, RowValue], RowValue]:
+    def run(left: RowValue, right: RowValue) -> RowValue:
         one, other = as_number(left), as_number(right)
         if one is not None and other is not None:
             return float(compare(one, other))
@@ -59,7 +61,7 @@ def _comparison_operator(compare: Callable[[Any, Any], bool]) -> Callable[[Value
 
 
 #: Operators by precedence level, lowest first.
-_PRECEDENCE_LEVELS: Final[tuple[Mapping[str, Callable[[Value, Value], Value]], ...]] = (
+_PRECEDENCE_LEVELS: Final[tuple[Mapping[str, Callable[[RowValue, RowValue], RowValue]], ...]] = (
     {"||": lambda left, right: float(is_true(left) or is_true(right))},
     {"&&": lambda left, right: float(is_true(left) and is_true(right))},
     {
@@ -86,7 +88,7 @@ class _ExpressionParser:
     def __init__(self, text: str) -> None:
         self._text, self._position, self._depth, self._operator_count = text, 0, 0, 0
         #: Every field reference, including duplicates, and the total number of operands.
-        self.fields: list[bytes] = []
+        self.referenced_fields: list[bytes] = []
         self.operand_count = 0
 
     def _fail(self) -> NoReturn:
@@ -130,7 +132,7 @@ class _ExpressionParser:
     def _parse_operand(self) -> Expression:
         self._depth += 1
         self.operand_count += 1
-        budget().spend(_PARSING_STEPS)
+        budget().spend(_OPERAND_PARSE_BUDGET_STEPS)
         if self._depth > _DEPTH_MAX:
             raise Error("the expression is nested too deeply")
         try:
@@ -163,7 +165,7 @@ class _ExpressionParser:
             return lambda row: text
         if found["field"] is not None:
             name = unescape(found["field"]).encode("utf-8", "surrogateescape")
-            self.fields.append(name)
+            self.referenced_fields.append(name)
             return lambda row: row.get(name)
         if found["name"] is None:
             self._position = found.start()
@@ -187,7 +189,7 @@ class _ExpressionParser:
 
 
 def _binary_expression(
-    combine: Callable[[Value, Value], Value], left: Expression, right: Expression
+    combine: Callable[[RowValue, RowValue], RowValue], left: Expression, right: Expression
 ) -> Expression:
     return lambda row: combine(left(row), right(row))
 
@@ -198,9 +200,9 @@ def compile_expression(text: bytes) -> tuple[Expression, list[bytes]]:
     Raise Error if the expression is invalid.
     """
     parser = _ExpressionParser(decode_lossless(text))
-    expression, fields, steps = parser.parse(), parser.fields, 2 * parser.operand_count
+    expression, fields, steps = parser.parse(), parser.referenced_fields, 2 * parser.operand_count
 
-    def calculate(row: Row) -> Value:
+    def calculate(row: Row) -> RowValue:
         # No function's output is much larger than its input, so this bounds intermediate strings.
         size_bytes = len(text)
         for name in fields:
@@ -208,7 +210,7 @@ def compile_expression(text: bytes) -> tuple[Expression, list[bytes]]:
                 size_bytes += len(value)
         remaining_budget = budget()
         remaining_budget.check(size_bytes)
-        remaining_budget.spend(steps + size_bytes / _BYTES_PER_STEP)
+        remaining_budget.spend(steps + size_bytes / _BYTES_PER_BUDGET_STEP)
         return expression(row)
 
     return calculate, [*dict.fromkeys(fields)]

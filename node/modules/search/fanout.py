@@ -38,12 +38,12 @@ ReadHandler = Callable[[Index, Sequence[bytes]], Suspendable[Any]]
 ChangeHandler = Callable[[Sequence[bytes]], Suspendable[bool]]
 
 #: The number of attempts to make while slots are migrating or definitions are propagating.
-_ATTEMPTS_MAX: Final = 5
+_FANOUT_ATTEMPTS_MAX: Final = 5
 _NO_SUCH_INDEX_ERROR: Final = "{}: no such index"
 #: Verbs that other nodes can send in addition to those in `READ_HANDLERS`.
-_DEFINITION_VERB: Final = b"DEFINITION"
-_NAMES_VERB: Final = b"NAMES"
-_DROPPED_VERB: Final = b"DROPPED"
+_DEFINITION_SUBCOMMAND: Final = b"DEFINITION"
+_INDEX_NAMES_SUBCOMMAND: Final = b"NAMES"
+_DROPPED_IDS_SUBCOMMAND: Final = b"DROPPED"
 #: The metadata entry that holds the identities of dropped indexes, and its size limit.
 _TOMBSTONES_METADATA_KEY: Final = b"ft.dropped"
 _TOMBSTONES_MAX: Final = 1000
@@ -58,8 +58,8 @@ class _ShardResult(NamedTuple):
     """A shard's result, with the data needed to check that all results are consistent."""
 
     #: A checksum of the index's definition.
-    version: bytes
-    slot_count: int
+    index_definition_checksum: bytes
+    owned_slot_count: int
     payload: Any
 
 
@@ -90,7 +90,7 @@ def check_permissions(prefixes: Sequence[bytes], *, writes: bool = False) -> Non
         raise Error("User does not have the required permissions to query the index", "NOPERM")
 
 
-def authorize(
+def resolve_and_authorize_index(
     shards: ShardBroadcaster, name: bytes, *, trust_local: bool = False
 ) -> Suspendable[Sequence[bytes] | None]:
     """Return the definition for an index name or alias. Raise Error if access is denied.
@@ -104,7 +104,7 @@ def authorize(
         and (index := find_index(name)) is not None
         and _can_access_prefixes(index.prefixes)
     ):
-        return metadata()[INDEX_METADATA_PREFIX + index.name].command
+        return metadata()[INDEX_METADATA_PREFIX + index.name].recreate_command
     commands = yield from _reconcile_definition(shards, name)
     if not commands:
         return None
@@ -112,22 +112,26 @@ def authorize(
     return commands[0]
 
 
-def _read_local_index(
-    verb: bytes, name: bytes, identity: bytes, *args: bytes
+def _run_local_read_handler(
+    subcommand: bytes, name: bytes, identity: bytes, *args: bytes
 ) -> Suspendable[_ShardResult | None]:
     """Run a reader on this node's index.
 
     Return None unless the name resolves to `identity`, the index that the client was authorized
     for.
     """
-    while (index := find_index(name)) is not None and identity_of(index.name) == identity:
+    while (index := find_index(name)) is not None and local_index_id(index.name) == identity:
         yield from index.finish_indexing()
         slot_count = own_slot_count()
-        answer = yield from index.run_with_current_index(READ_HANDLERS[verb](index, args))
+        answer = yield from index.run_query_keeping_up_to_date(
+            READ_HANDLERS[subcommand](index, args)
+        )
         # The index may have been dropped or replaced in the meantime.
         if find_index(name) is index:
             slot_count = min(slot_count, own_slot_count())
-            version = crc32(b" ".join(metadata()[INDEX_METADATA_PREFIX + index.name].command))
+            version = crc32(
+                b" ".join(metadata()[INDEX_METADATA_PREFIX + index.name].recreate_command)
+            )
             return _ShardResult(b"%d" % version, slot_count, answer)
     return None
 
@@ -136,15 +140,18 @@ def _read_local_index(
 def ft_internal_read(verb: bytes, name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Search only this node's keys, on behalf of another node."""
     require_access_to_all_keys()
-    if verb == _DEFINITION_VERB:
-        return _local_definition(name)
-    if verb == _NAMES_VERB:
-        return [metadata()[INDEX_METADATA_PREFIX + each].command for each in _local_index_names()]
-    if verb == _DROPPED_VERB:
+    if verb == _DEFINITION_SUBCOMMAND:
+        return _local_definition_commands(name)
+    if verb == _INDEX_NAMES_SUBCOMMAND:
+        return [
+            metadata()[INDEX_METADATA_PREFIX + each].recreate_command
+            for each in _local_index_names()
+        ]
+    if verb == _DROPPED_IDS_SUBCOMMAND:
         return sorted({name, *args}.intersection(local_tombstones()))
     if verb not in READ_HANDLERS or not args:
         raise Error("this command is only for internal use between nodes")
-    return (yield from _read_local_index(verb, name, *args))
+    return (yield from _run_local_read_handler(verb, name, *args))
 
 
 @command("_FT.CHANGE part:string [argument...]", "write -@write -@search @admin @dangerous")
@@ -156,17 +163,17 @@ def ft_internal_change(verb: bytes, *args: bytes):  # type: ignore[no-untyped-de
     return (yield from CHANGE_HANDLERS[verb](args))
 
 
-def broadcast_change(verb: bytes, *args: bytes) -> Suspendable[bool]:
+def broadcast_change(subcommand: bytes, *args: bytes) -> Suspendable[bool]:
     """Apply a change on all nodes and return whether it had an effect on any."""
     if not is_clustered():
-        return (yield from CHANGE_HANDLERS[verb](args))
-    return any((yield call_all_shards("_FT.CHANGE", verb, *args)))
+        return (yield from CHANGE_HANDLERS[subcommand](args))
+    return any((yield call_all_shards("_FT.CHANGE", subcommand, *args)))
 
 
 # --- definitions ---------------------------------------------------------------------------------
 
 
-def new_identity() -> bytes:
+def new_definition_id() -> bytes:
     """Return an identity for a new index or alias. Identities sort by creation time.
 
     The order is only as accurate as the nodes' clocks.
@@ -174,22 +181,24 @@ def new_identity() -> bytes:
     return b"%016d-%012x" % (now_ms(), random_generator().getrandbits(48))
 
 
-def identity_of(name: bytes) -> bytes | None:
+def local_index_id(name: bytes) -> bytes | None:
     """Return the identity of the named index, or None if this node doesn't have it."""
     entry = metadata().get(INDEX_METADATA_PREFIX + name)
-    return None if entry is None else b"".join(entry.command[IDENTITY_POSITION:NAME_POSITION])
+    return (
+        None if entry is None else b"".join(entry.recreate_command[IDENTITY_POSITION:NAME_POSITION])
+    )
 
 
 def local_tombstones() -> Sequence[bytes]:
     """Return the identities of the most recently dropped indexes and aliases."""
     entry = metadata().get(_TOMBSTONES_METADATA_KEY)
-    return () if entry is None else entry.command[2:]
+    return () if entry is None else entry.recreate_command[2:]
 
 
 def record_tombstones(identities: Sequence[bytes]) -> Suspendable[bool]:
     """Record that these indexes or aliases have been permanently dropped."""
     yield from ()
-    known, start = local_tombstones(), (b"_FT.CHANGE", _DROPPED_VERB)
+    known, start = local_tombstones(), (b"_FT.CHANGE", _DROPPED_IDS_SUBCOMMAND)
     latest = [*dict.fromkeys((*known, *identities))]
     if len(latest) == len(known):
         return False
@@ -202,17 +211,17 @@ def record_tombstones(identities: Sequence[bytes]) -> Suspendable[bool]:
     return True
 
 
-CHANGE_HANDLERS[_DROPPED_VERB] = record_tombstones
+CHANGE_HANDLERS[_DROPPED_IDS_SUBCOMMAND] = record_tombstones
 
 
-def _find_dropped_identities(
+def _find_dropped_definition_ids(
     shards: ShardBroadcaster, identities: Collection[bytes]
 ) -> Suspendable[set[bytes]]:
     """Return the identities that any node has recorded as dropped."""
     if not identities:
         return set()
     return set[bytes]().union(
-        *(yield from shards.broadcast("_FT.READ", _DROPPED_VERB, *identities))
+        *(yield from shards.broadcast("_FT.READ", _DROPPED_IDS_SUBCOMMAND, *identities))
     )
 
 
@@ -227,12 +236,12 @@ def _local_index_names() -> list[bytes]:
 def all_index_names() -> Suspendable[list[bytes]]:
     """Return the names of all indexes in the cluster that the client may use."""
     definitions = [
-        metadata()[INDEX_METADATA_PREFIX + name].command for name in _local_index_names()
+        metadata()[INDEX_METADATA_PREFIX + name].recreate_command for name in _local_index_names()
     ]
     if is_clustered():
-        answers = yield call_all_shards("_FT.READ", _NAMES_VERB, "*")
+        answers = yield call_all_shards("_FT.READ", _INDEX_NAMES_SUBCOMMAND, "*")
         found = {each[IDENTITY_POSITION]: each for answer in answers for each in answer}
-        dropped = yield from _find_dropped_identities(ShardBroadcaster(), found)
+        dropped = yield from _find_dropped_definition_ids(ShardBroadcaster(), found)
         definitions = [each for identity, each in found.items() if identity not in dropped]
     usable = (
         each
@@ -242,18 +251,18 @@ def all_index_names() -> Suspendable[list[bytes]]:
     return [*dict.fromkeys(each[NAME_POSITION] for each in usable)]
 
 
-def definition_sort_key(command: Sequence[bytes]) -> tuple[int, Sequence[bytes]]:
+def definition_version_sort_key(command: Sequence[bytes]) -> tuple[int, Sequence[bytes]]:
     """Return the sort key for versions of a definition. The greatest version wins."""
     return len(command), tuple(command)
 
 
-def _local_definition(name: bytes) -> list[Sequence[bytes]] | None:
+def _local_definition_commands(name: bytes) -> list[Sequence[bytes]] | None:
     """Return the commands that create an index and, if `name` is an alias, that alias."""
     entries, index = metadata(), find_index(name)
     if index is None:
         return None
-    aliases = [] if index.name == name else [entries[ALIAS_METADATA_PREFIX + name].command]
-    return [entries[INDEX_METADATA_PREFIX + index.name].command, *aliases]
+    aliases = [] if index.name == name else [entries[ALIAS_METADATA_PREFIX + name].recreate_command]
+    return [entries[INDEX_METADATA_PREFIX + index.name].recreate_command, *aliases]
 
 
 def _reconcile_definition(
@@ -261,16 +270,18 @@ def _reconcile_definition(
 ) -> Suspendable[list[Sequence[bytes]] | None]:
     """Reconcile an index or alias across all nodes, removing it if it was dropped.
 
-    Return the result that `_local_definition` now has on every node.
+    Return the result that `_local_definition_commands` now has on every node.
     """
     if not is_clustered():
-        return _local_definition(name)
-    found = yield from shards.broadcast("_FT.READ", _DEFINITION_VERB, name)
+        return _local_definition_commands(name)
+    found = yield from shards.broadcast("_FT.READ", _DEFINITION_SUBCOMMAND, name)
     if all(each == found[0] for each in found):
         return found[0] if found else None
-    commands = sorted((each for some in found for each in some or ()), key=definition_sort_key)
+    commands = sorted(
+        (each for some in found for each in some or ()), key=definition_version_sort_key
+    )
     definitions = {each[IDENTITY_POSITION]: each for each in commands}
-    dropped = yield from _find_dropped_identities(shards, definitions)
+    dropped = yield from _find_dropped_definition_ids(shards, definitions)
     live_definitions = [definitions[identity] for identity in sorted(definitions.keys() - dropped)]
     # If it was created concurrently, the latest one wins. An index shadows an alias.
     named = [each for each in live_definitions if each[NAME_POSITION] == name]
@@ -301,28 +312,32 @@ def _reconcile_definition(
 
 
 def _query_shards(
-    shards: ShardBroadcaster, verb: bytes, name: bytes, args: Sequence[bytes]
+    shards: ShardBroadcaster, subcommand: bytes, name: bytes, args: Sequence[bytes]
 ) -> Suspendable[list[_ShardResult]]:
     """Return the shards' results, or an empty list if any shard is missing the index."""
     results: list[_ShardResult] = []
     # Other clients may be changing the definitions, so one reconciliation isn't always enough.
-    for attempt in range(_ATTEMPTS_MAX):
-        definition = yield from authorize(shards, name, trust_local=not attempt)
+    for attempt in range(_FANOUT_ATTEMPTS_MAX):
+        definition = yield from resolve_and_authorize_index(shards, name, trust_local=not attempt)
         if definition is None:
             return []
-        request = (verb, name, definition[IDENTITY_POSITION], *args)
+        request = (subcommand, name, definition[IDENTITY_POSITION], *args)
         if is_clustered():
             answers = yield from shards.broadcast(b"_FT.READ", *request)
         else:
-            answers = [(yield from _read_local_index(*request))]
+            answers = [(yield from _run_local_read_handler(*request))]
         results = [*map(_ShardResult._make, answers)] if all(answers) else []
-        if len({each.version for each in results}) == 1:
+        if len({each.index_definition_checksum for each in results}) == 1:
             break
     return results
 
 
 def _read_with_slot_coverage(
-    shards: ShardBroadcaster, verb: bytes, name: bytes, args: Sequence[bytes], missing_error: str
+    shards: ShardBroadcaster,
+    subcommand: bytes,
+    name: bytes,
+    args: Sequence[bytes],
+    missing_error: str,
 ) -> Suspendable[list[Any]]:
     """Return every node's result. Raise Error if no node has the index.
 
@@ -330,11 +345,11 @@ def _read_with_slot_coverage(
     result. Nodes report their slot counts so that this can be detected. In the opposite order, the
     keys appear in both results.
     """
-    for _ in range(_ATTEMPTS_MAX):
-        results = yield from _query_shards(shards, verb, name, args)
+    for _ in range(_FANOUT_ATTEMPTS_MAX):
+        results = yield from _query_shards(shards, subcommand, name, args)
         if not results:
             raise Error(missing_error.format(decode_for_display(name)), "")
-        missing_slot_count = SLOT_COUNT - sum(each.slot_count for each in results)
+        missing_slot_count = SLOT_COUNT - sum(each.owned_slot_count for each in results)
         if missing_slot_count <= 0 or shards.shard_errors:
             break
     else:
@@ -347,21 +362,23 @@ def _read_with_slot_coverage(
 
 
 def read_all_shards(
-    verb: bytes, name: bytes, *args: bytes, missing_error: str = _NO_SUCH_INDEX_ERROR
+    subcommand: bytes, name: bytes, *args: bytes, missing_error: str = _NO_SUCH_INDEX_ERROR
 ) -> Suspendable[list[Any]]:
     """Return every node's result. Raise Error if any fails or none has the index."""
-    return _read_with_slot_coverage(ShardBroadcaster(), verb, name, args, missing_error)
+    return _read_with_slot_coverage(ShardBroadcaster(), subcommand, name, args, missing_error)
 
 
 def search_all_shards(
-    verb: bytes, name: bytes, *args: bytes
+    subcommand: bytes, name: bytes, *args: bytes
 ) -> Suspendable[tuple[list[Any], list[str]]]:
     """Like `read_all_shards`, but also return a warning for each missing part.
 
     Parts may be missing if `search-partial-results` is enabled.
     """
     shards = ShardBroadcaster(allow_partial=config_get("search-partial-results"))
-    answers = yield from _read_with_slot_coverage(shards, verb, name, args, _NO_SUCH_INDEX_ERROR)
+    answers = yield from _read_with_slot_coverage(
+        shards, subcommand, name, args, _NO_SUCH_INDEX_ERROR
+    )
     return answers, [
         f"Partial results: {str(error).removeprefix('ERR ')}" for error in shards.shard_errors
     ]

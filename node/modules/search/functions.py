@@ -7,23 +7,23 @@ from typing import Any, Final
 
 from ....extension import Error, parse_float
 from .dates import DATE_FUNCTIONS, format_time
-from .geo import GeoPosition, distance_m, read_position, validate_geo_position
+from .geo import GeoPosition, distance_m, parse_position, validate_geo_position
 from .tokenizing import decode_lossless, encode_lossless, format_number
 
 #: A string, a number, a list of strings, or None if the value is missing.
-Value = Any
+RowValue = Any
 
 _SPLIT_PARTS_MAX: Final = 1024
 
 
-def as_number(value: Value) -> float | None:
+def as_number(value: RowValue) -> float | None:
     """Convert a value to a number, or return None if it isn't numeric."""
     if type(value) is bytes:
         return parse_float(value)
     return float(value) if isinstance(value, int | float) else None
 
 
-def as_text(value: Value) -> bytes:
+def as_text(value: RowValue) -> bytes:
     """Convert a value to a string. Raise Error for a list."""
     if value is None:
         return b""
@@ -32,19 +32,19 @@ def as_text(value: Value) -> bytes:
     return value if type(value) is bytes else format_number(value)
 
 
-def as_integer(value: Value) -> int:
+def as_integer(value: RowValue) -> int:
     """Convert a value to an integer, or return 0 if it isn't a finite number."""
     number = as_number(value)
     return int(number) if number is not None and math.isfinite(number) else 0
 
 
-def is_true(value: Value) -> bool:
+def is_true(value: RowValue) -> bool:
     number = as_number(value)
     return bool(value) if number is None else number != 0
 
 
-def _wrap_math_function(calculate: Callable[[float], float]) -> Callable[[Value], Value]:
-    def run(value: Value) -> Value:
+def _wrap_math_function(calculate: Callable[[float], float]) -> Callable[[RowValue], RowValue]:
+    def run(value: RowValue) -> RowValue:
         number = as_number(value)
         if number is None:
             return None
@@ -56,13 +56,13 @@ def _wrap_math_function(calculate: Callable[[float], float]) -> Callable[[Value]
     return run
 
 
-def _substring(value: Value, start: Value, count: Value) -> Value:
+def _substring(value: RowValue, start: RowValue, count: RowValue) -> RowValue:
     text, first, size = as_text(value), as_integer(start), as_integer(count)
     first = max(0, first + len(text)) if first < 0 else first
     return text[first:] if size < 0 else text[first : first + size]
 
 
-def _split(value: Value, separators: Value = b",", strip_chars: Value = b" ") -> Value:
+def _split(value: RowValue, separators: RowValue = b",", strip_chars: RowValue = b" ") -> RowValue:
     text, separator_bytes = as_text(value), as_text(separators)
     if separator_bytes:
         text = text.translate(
@@ -72,7 +72,7 @@ def _split(value: Value, separators: Value = b",", strip_chars: Value = b" ") ->
     return [*filter(None, (part.strip(as_text(strip_chars)) for part in parts[:_SPLIT_PARTS_MAX]))]
 
 
-def _format(template: Value, *values: Value) -> Value:
+def _format(template: RowValue, *values: RowValue) -> RowValue:
     texts = [b"(null)" if value is None else as_text(value) for value in reversed(values)]
 
     def replace(found: re.Match[bytes]) -> bytes:
@@ -87,12 +87,12 @@ def _format(template: Value, *values: Value) -> Value:
     return re.sub(rb"(?s)%(.?)", replace, as_text(template))
 
 
-def _timefmt(value: Value, template: Value = b"%FT%TZ") -> Value:
+def _timefmt(value: RowValue, template: RowValue = b"%FT%TZ") -> RowValue:
     seconds = as_number(value)
     return None if seconds is None else format_time(seconds, as_text(template))
 
 
-def _geodistance(*values: Value) -> Value:
+def _geodistance(*values: RowValue) -> RowValue:
     """Return the distance in meters between two positions, each a string or two numbers."""
     positions: list[GeoPosition] = []
     rest = [*values]
@@ -103,7 +103,7 @@ def _geodistance(*values: Value) -> Value:
                     validate_geo_position(as_number(rest.pop(0)), as_number(rest.pop(0)))
                 )
             else:
-                positions.append(read_position(as_text(rest.pop(0))))
+                positions.append(parse_position(as_text(rest.pop(0))))
     except ValueError:
         return math.nan
     return round(distance_m(*positions), 2) if len(positions) == 2 else math.nan
@@ -120,7 +120,7 @@ _MATH_FUNCTIONS: Final[Mapping[str, Callable[[float], float]]] = {
     **DATE_FUNCTIONS,
 }
 #: Maps function names to their allowed argument counts and implementations.
-FUNCTIONS: Final[Mapping[str, tuple[Sequence[int], Callable[..., Value]]]] = {
+FUNCTIONS: Final[Mapping[str, tuple[Sequence[int], Callable[..., RowValue]]]] = {
     **{name: ([1], _wrap_math_function(calculate)) for name, calculate in _MATH_FUNCTIONS.items()},
     "upper": ([1], lambda value: encode_lossless(decode_lossless(as_text(value)).upper())),
     "lower": ([1], lambda value: encode_lossless(decode_lossless(as_text(value)).lower())),

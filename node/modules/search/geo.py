@@ -19,7 +19,7 @@ METERS_PER_UNIT: Final[Mapping[bytes, float]] = {
 }
 
 
-def read_position(text: bytes) -> GeoPosition:
+def parse_position(text: bytes) -> GeoPosition:
     """Parse a position. Raise ValueError if it is invalid."""
     longitude, latitude = map(parse_float, text.replace(b",", b" ").split(maxsplit=2))
     return validate_geo_position(longitude, latitude)

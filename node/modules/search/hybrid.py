@@ -13,14 +13,14 @@ from .fanout import READ_HANDLERS, search_all_shards
 from .index import Index
 from .pacing import Suspendable, map_in_batches
 from .pipeline import Pipeline, Row
-from .requests import QUERY_OPTIONS, SearchRequest
-from .schema import ArgReader, reject_option
+from .requests import COMMON_QUERY_OPTION_PARSERS, SearchRequest
+from .schema import ArgReader, raise_unsupported_option
 from .searching import ROW_FIELDS, ROW_KEY, ROW_SCORE, ShardMatches, merge_shard_rows
 from .tokenizing import decode_for_display, decode_lossless
 from .vector_queries import VectorQuery, get_vector_column
 
 _DEFAULT_ROW_COUNT: Final = 10
-_WINDOW_MAX: Final = 1_000_000
+_COMBINE_WINDOW_MAX: Final = 1_000_000
 _SCORE_ALIAS_OPTION: Final = b"YIELD_SCORE_AS"
 _DISTANCE_FIELD_NAME: Final = b"__vector_distance"
 #: Methods with their parameters and defaults. A default of 0 marks a performance-only option.
@@ -38,30 +38,30 @@ _COMBINE_METHODS: Final[Mapping[bytes, Mapping[bytes, float | None]]] = {
 class HybridRequest:
     """A parsed FT.HYBRID request."""
 
-    plan: Pipeline
-    field: bytes
-    vector: bytes
+    pipeline: Pipeline
+    vector_field: bytes
+    query_vector: bytes
     #: The query that pre-filters the vector search.
-    filter: bytes
+    vector_prefilter: bytes
     #: The parameters of the vector method and the combination method.
     method_parameters: Mapping[bytes, float]
     #: The output names of the text score, the vector score and the combined score.
-    names: Sequence[bytes | None]
+    score_aliases: Sequence[bytes | None]
 
     @property
-    def result_counts(self) -> tuple[int, int]:
+    def text_and_vector_limits(self) -> tuple[int, int]:
         """The number of results taken from the text search and from the vector search."""
-        window = int(min(self.method_parameters[b"WINDOW"], _WINDOW_MAX))
+        window = int(min(self.method_parameters[b"WINDOW"], _COMBINE_WINDOW_MAX))
         return window, int(min(window, self.method_parameters.get(b"K", inf)))
 
-    def share(self, list_index: int, rank: int, score: float) -> float:
+    def combined_score_contribution(self, list_index: int, rank: int, score: float) -> float:
         """Return what a document's rank or score in one list adds to its combined score."""
         if b"CONSTANT" in self.method_parameters:
             return 1 / (self.method_parameters[b"CONSTANT"] + rank + 1)
         return self.method_parameters[(b"ALPHA", b"BETA")[list_index]] * score
 
 
-def _parse_method(
+def _parse_method_clause(
     args: ArgReader, methods: Mapping[bytes, Mapping[bytes, float | None]]
 ) -> tuple[dict[bytes, float], bytes | None]:
     """Parse an optional method clause and return its parameters and score alias."""
@@ -97,12 +97,12 @@ def parse_hybrid_request(arguments: Sequence[bytes]) -> HybridRequest:
     plan = Pipeline(SearchRequest(args.take("SEARCH")))
     text_name = _parse_score_alias(args)
     if args.accept(b"SCORER"):
-        QUERY_OPTIONS[b"SCORER"](plan.request, args)
+        COMMON_QUERY_OPTION_PARSERS[b"SCORER"](plan.request, args)
     text_name = _parse_score_alias(args) or text_name
     if not args.accept(b"VSIM"):
         raise Error("VSIM keyword is required", "")
     field, vector = args.take("VSIM").removeprefix(b"@"), args.take("VSIM")
-    vector_parameters, vector_name = _parse_method(args, _VECTOR_METHODS)
+    vector_parameters, vector_name = _parse_method_clause(args, _VECTOR_METHODS)
     query = b"*"
     if args.accept(b"FILTER"):
         # With an argument count, the query may be followed by performance-only options.
@@ -113,14 +113,14 @@ def parse_hybrid_request(arguments: Sequence[bytes]) -> HybridRequest:
         )
     vector_name = _parse_score_alias(args) or vector_name
     parameters, name = (
-        _parse_method(args, _COMBINE_METHODS) if args.accept(b"COMBINE") else ({}, None)
+        _parse_method_clause(args, _COMBINE_METHODS) if args.accept(b"COMBINE") else ({}, None)
     )
     name = _parse_score_alias(args) or name
     while args:
         if not args.accept(b"NOSORT"):
-            plan.read(args)
+            plan.parse_next_option(args)
     if plan.cursor_options is not None:
-        reject_option(b"WITHCURSOR")
+        raise_unsupported_option(b"WITHCURSOR")
     if not plan.has_limit:
         plan.add_limit(0, _DEFAULT_ROW_COUNT)
     parameters = (parameters or {b"CONSTANT": 60, b"WINDOW": 20}) | (
@@ -137,28 +137,34 @@ def _distance_to_score(metric: bytes, distance: float) -> float:
 def _hybrid_search_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[list[Any]]:
     """Return the fields of `ShardMatches` for both the text search and the vector search."""
     hybrid = parse_hybrid_request(args)
-    request, (text_count, vector_count) = hybrid.plan.request, hybrid.result_counts
+    request, (text_count, vector_count) = hybrid.pipeline.request, hybrid.text_and_vector_limits
     text = QueryExecution(index, request)
-    metric = get_vector_column(text.search, hybrid.field).parameters.metric
-    if text.nearest is not None:
+    metric = get_vector_column(text.search_context, hybrid.vector_field).parameters.metric
+    if text.knn_clause is not None:
         raise Error("Vector expressions are not allowed in FT.HYBRID SEARCH", "")
     chosen = yield from text.top_matches_by_score(text_count)
-    read = make_row_reader(text.search, hybrid.plan)
+    read = make_row_reader(text.search_context, hybrid.pipeline)
     text_rows = [[index.keys[doc_id], -score, read(doc_id), score] for doc_id, score in chosen]
 
-    parameter = decode_lossless(hybrid.vector)
+    parameter = decode_lossless(hybrid.query_vector)
     if parameter.startswith("$") and parameter[1:] not in request.parameters:
-        raise Error(f"No such parameter `{decode_for_display(hybrid.vector[1:])}`", "")
-    vector = request.parameters[parameter[1:]] if parameter.startswith("$") else hybrid.vector
-    prefilter = parse_query(index, evolve(request, query=hybrid.filter))
+        raise Error(f"No such parameter `{decode_for_display(hybrid.query_vector[1:])}`", "")
+    vector = request.parameters[parameter[1:]] if parameter.startswith("$") else hybrid.query_vector
+    prefilter = parse_query(index, evolve(request, query=hybrid.vector_prefilter))
     radius = hybrid.method_parameters.get(b"RADIUS", inf)
     vector_query = VectorQuery(
-        hybrid.field, vector, parameter, _DISTANCE_FIELD_NAME, vector_count, radius, prefilter
+        hybrid.vector_field,
+        vector,
+        parameter,
+        _DISTANCE_FIELD_NAME,
+        vector_count,
+        radius,
+        prefilter,
     )
     finder = QueryExecution(index, request, vector_query)
-    found = yield from finder.find(lambda numbers: None)
-    distances = finder.search.distances.pop(_DISTANCE_FIELD_NAME)
-    read = make_row_reader(finder.search, hybrid.plan)
+    found = yield from finder.find_matching_doc_ids(lambda numbers: None)
+    distances = finder.search_context.vector_distances_by_alias.pop(_DISTANCE_FIELD_NAME)
+    read = make_row_reader(finder.search_context, hybrid.pipeline)
     vector_rows = [
         [index.keys[doc_id], distance, read(doc_id), _distance_to_score(metric, distance)]
         for doc_id, distance in distances.items()
@@ -179,19 +185,23 @@ def _merge_rankings(hybrid: HybridRequest, shard_results: Sequence[Any]) -> list
         score_divisor = (
             1
             if list_index
-            else hybrid.plan.request.scorer.normalization_divisor(each[ROW_SCORE] for each in found)
+            else hybrid.pipeline.request.scorer.normalization_divisor(
+                each[ROW_SCORE] for each in found
+            )
         )
         for rank, each in enumerate(found):
             key, score = each[ROW_KEY], each[ROW_SCORE] / score_divisor
             row = rows.setdefault(key, each[ROW_FIELDS])
-            scores[key] = scores.get(key, 0.0) + hybrid.share(list_index, rank, score)
-            if (name := hybrid.names[list_index]) is not None:
+            scores[key] = scores.get(key, 0.0) + hybrid.combined_score_contribution(
+                list_index, rank, score
+            )
+            if (name := hybrid.score_aliases[list_index]) is not None:
                 row[name] = score
-    plan, name = hybrid.plan, hybrid.names[2]
+    plan, name = hybrid.pipeline, hybrid.score_aliases[2]
     for key, row in rows.items():
-        if not plan.has_load:
+        if not plan.has_load_clause:
             row[KEY_FIELD_NAME] = key
-        if name is not None or not plan.has_load:
+        if name is not None or not plan.has_load_clause:
             row[name or SCORE_FIELD_NAME] = scores[key]
         row.update(
             (each, scores[key])
@@ -212,7 +222,7 @@ def ft_hybrid(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Run a text search and a vector search, and combine their rankings."""
     started_ns, hybrid = monotonic_ns(), parse_hybrid_request(args)
     shard_results, warnings = yield from search_all_shards(b"HYBRID", name, *args)
-    total, rows = yield from hybrid.plan.run(_merge_rankings(hybrid, shard_results))
+    total, rows = yield from hybrid.pipeline.run(_merge_rankings(hybrid, shard_results))
     return {
         "total_results": total,
         "results": (yield from map_in_batches(rows, format_row)),

@@ -19,19 +19,19 @@ from .tokenizing import decode_for_display, encode_lossless
 from .vectors import VectorColumn
 
 #: Measured memory use of a document with a short key, excluding its fields.
-_DOCUMENT_BYTES: Final = 220
+_DOCUMENT_OVERHEAD_BYTES: Final = 220
 #: Measured memory use of an empty index, and of each of its empty columns.
-_INDEX_BYTES: Final = 1200
-_COLUMN_BYTES: Final = 500
+_EMPTY_INDEX_BYTES: Final = 1200
+_EMPTY_COLUMN_BYTES: Final = 500
 #: The maximum number of changes to batch; a query flushes the batch early. Batching is faster than
 #: indexing between requests, and a frequently modified key is only indexed once.
-_BATCH_SIZE_MAX: Final = 64
+_PENDING_CHANGES_MAX: Final = 64
 #: The approximate time limit for indexing a batch.
 _BATCH_TIME_LIMIT_NS: Final = 800_000
 #: The number of bytes of a field indexed per budget step.
-_BYTES_PER_STEP: Final = 8
+_INDEXED_BYTES_PER_BUDGET_STEP: Final = 8
 #: Keys and error messages are truncated to this length when a failure is reported.
-_REPORTED_BYTES_MAX: Final = 200
+_FAILURE_TEXT_BYTES_MAX: Final = 200
 _WARNING_INTERVAL_NS: Final = 60 * 10**9
 _COLUMN_CLASSES: Final[Mapping[bytes, Callable[[Field], Column]]] = {
     b"TAG": TagColumn,
@@ -69,10 +69,10 @@ class Index:
         self.columns: Mapping[bytes, Column] = {
             field.name: _create_column(field, schema) for field in schema.fields
         }
-        self._paths = {
+        self._json_path_by_field = {
             field.name: parse_path_argument(field.path)
             for field in schema.fields
-            if schema.type == b"JSON"
+            if schema.document_type == b"JSON"
         }
         #: Existing keys that haven't been indexed yet, in reverse order.
         self._unindexed_keys: list[bytes] = []
@@ -106,16 +106,19 @@ class Index:
             column.clear()
 
     def update(self, values: Mapping[bytes, Any], limits: Budget) -> None:
-        """Queue changed keys until the next `catch_up`. A value of None means deleted."""
+        """Queue changed keys until the next `index_pending_changes`.
+
+        A value of None means deleted.
+        """
         self._budget, pending = limits, self._pending_changes
         # Documents are numbered in the order in which they were last modified.
         for key in pending.keys() & values.keys():
             del pending[key]
         pending.update(values)
         if len(pending) >= self._batch_size:
-            self.catch_up()
+            self.index_pending_changes()
 
-    def catch_up(self) -> None:
+    def index_pending_changes(self) -> None:
         """Reindex the keys queued by `update`."""
         if not self._pending_changes:
             return
@@ -134,7 +137,9 @@ class Index:
         # Queued changes aren't included in memory usage, so keep them a small fraction of the
         # index.
         self._batch_size = min(
-            _BATCH_SIZE_MAX, len(pending) * _BATCH_TIME_LIMIT_NS // elapsed_ns, len(self.keys) // 16
+            _PENDING_CHANGES_MAX,
+            len(pending) * _BATCH_TIME_LIMIT_NS // elapsed_ns,
+            len(self.keys) // 16,
         )
 
     def _reindex_all(self) -> None:
@@ -164,7 +169,7 @@ class Index:
     def _add(self, values: Mapping[bytes, Any]) -> None:
         """Index the values that are documents, one column at a time to reduce call overhead."""
         documents: dict[bytes, Any]
-        if self.schema.type == b"JSON":
+        if self.schema.document_type == b"JSON":
             documents = {key: each for key, each in values.items() if type(each) is Document}
         else:
             documents = {
@@ -204,7 +209,7 @@ class Index:
         """Record why a document wasn't indexed, and log it at most once a minute."""
         self.failure_count += 1
         text = failure.text.decode() if isinstance(failure, OverBudgetError) else str(failure)
-        reason = " ".join(text[:_REPORTED_BYTES_MAX].split()).removeprefix("ERR ")
+        reason = " ".join(text[:_FAILURE_TEXT_BYTES_MAX].split()).removeprefix("ERR ")
         self.last_error, self.last_error_key = reason.encode(errors="replace"), key
         if isinstance(failure, OverBudgetError):
             self._over_budget_keys[key] = None
@@ -217,11 +222,11 @@ class Index:
         if now_ns >= self._next_warning_ns:
             self._next_warning_ns = now_ns + _WARNING_INTERVAL_NS
             self._budget.warn(
-                f"The key {key[:_REPORTED_BYTES_MAX]!r} was left out of the index {self.name!r}: "
-                f"{reason!r}. FT.INFO counts all such failures."
+                f"The key {key[:_FAILURE_TEXT_BYTES_MAX]!r} was left out of the index "
+                f"{self.name!r}: {reason!r}. FT.INFO counts all such failures."
             )
 
-    def _retry_with_larger_budget(self) -> None:
+    def _requeue_over_budget_keys(self) -> None:
         """Queue the documents that exceeded their budget, if a limit has been raised since."""
         if self._over_budget_keys and any(
             map(gt, self._budget.allowance, self._smallest_exceeded_budget)
@@ -233,15 +238,18 @@ class Index:
     def _parse_documents(self, documents: Iterable[Any]) -> list[list[Any]]:
         """Parse each column's value (or None) for every document, without side effects."""
         with index_update_budget(self._budget):
-            if self.schema.type != b"JSON":
+            if self.schema.document_type != b"JSON":
                 return [_parse_hash_fields(column, documents) for column in self.columns.values()]
             values = [each.read() for each in documents]
             return [
-                [_parse_json_field(column, self._paths[name], value) for value in values]
+                [
+                    _parse_json_field(column, self._json_path_by_field[name], value)
+                    for value in values
+                ]
                 for name, column in self.columns.items()
             ]
 
-    def run_with_current_index(self, query: Suspendable[T]) -> Suspendable[T]:
+    def run_query_keeping_up_to_date(self, query: Suspendable[T]) -> Suspendable[T]:
         """Run a query, bringing the index up to date each time the query resumes."""
         result: Any = None
         while True:
@@ -255,17 +263,17 @@ class Index:
 
     # --- existing keys ---------------------------------------------------------------------------
 
-    def scan(self) -> None:
+    def queue_existing_keys(self) -> None:
         """Queue all existing keys for indexing."""
         self._unindexed_keys += reversed([*filter(self.schema.covers_key, key_names())])
 
     def finish_indexing(self) -> Suspendable[None]:
-        """Index the keys queued by `scan`, yielding to other clients.
+        """Index the keys queued by `queue_existing_keys`, yielding to other clients.
 
         Concurrent calls share the work.
         """
-        self.catch_up()
-        self._retry_with_larger_budget()
+        self.index_pending_changes()
+        self._requeue_over_budget_keys()
         while self._unindexed_keys:
             indexes = range(len(self._unindexed_keys))
             # Start with one document, since even that can be slow.
@@ -277,7 +285,7 @@ class Index:
         with index_update_budget(limits := budget()):
             keys = reversed(self._unindexed_keys[-count:])
             self.update({key: peek(key) for key in keys if key not in self.doc_ids_by_key}, limits)
-            self.catch_up()
+            self.index_pending_changes()
             del self._unindexed_keys[-count:]
 
     # --- statistics -------------------------------------------------------------------------------
@@ -292,22 +300,25 @@ class Index:
         return max(each.max_term_frequency(doc_id) * each.field.weight for each in texts)
 
     @property
-    def table_bytes(self) -> int:
+    def bytes_excluding_columns(self) -> int:
         """The approximate memory usage, excluding the columns."""
-        return _DOCUMENT_BYTES * (len(self.keys) + len(self._over_budget_keys))
+        return _DOCUMENT_OVERHEAD_BYTES * (len(self.keys) + len(self._over_budget_keys))
 
     @property
     def used_bytes(self) -> int:
         """The approximate memory usage. With `maxmemory`, it is read after every write."""
         if self._cached_memory_usage[0] != self.version:
             columns = sum(column.estimate_bytes() for column in self.columns.values())
-            empty_bytes = _INDEX_BYTES + _COLUMN_BYTES * len(self.columns)
-            self._cached_memory_usage = self.version, empty_bytes + self.table_bytes + columns
+            empty_bytes = _EMPTY_INDEX_BYTES + _EMPTY_COLUMN_BYTES * len(self.columns)
+            self._cached_memory_usage = (
+                self.version,
+                empty_bytes + self.bytes_excluding_columns + columns,
+            )
         return self._cached_memory_usage[1]
 
     def stats(self) -> Mapping[str, int]:
         """Return this node's statistics for INFO."""
-        self.catch_up()
+        self.index_pending_changes()
         return {
             "documents": len(self.keys),
             "memory": self.used_bytes,
@@ -334,7 +345,7 @@ class Index:
         """
         field = self.schema.maybe_field(name)
         path = name if field is None else field.path
-        if self.schema.type != b"JSON":
+        if self.schema.document_type != b"JSON":
             return lambda value: value.get(path) if is_hash(value) else None
         parsed, read = (
             parse_path_argument(path),
@@ -342,11 +353,14 @@ class Index:
         )
         return lambda value: read(value, parsed) if type(value) is Document else None
 
-    def field_strings(self, name: bytes, value: Any) -> list[bytes]:
+    def text_field_strings(self, name: bytes, value: Any) -> list[bytes]:
         """Return the strings in a document's TEXT field."""
         if type(value) is Document:
             return [
-                *map(encode_lossless, flatten_to_strings(self._paths[name].values(value.read())))
+                *map(
+                    encode_lossless,
+                    flatten_to_strings(self._json_path_by_field[name].values(value.parsed_value())),
+                )
             ]
         text = self.make_field_reader(name)(value)
         return [] if text is None else [text]
@@ -357,11 +371,14 @@ def _charge_for_field(column: Column, size_bytes: int) -> None:
 
     Vectors only cost memory, because they are just copied.
     """
-    budget().spend(0 if column.field.vector else size_bytes / _BYTES_PER_STEP, size_bytes)
+    budget().spend(
+        0 if column.field.vector_parameters else size_bytes / _INDEXED_BYTES_PER_BUDGET_STEP,
+        size_bytes,
+    )
 
 
 def _parse_hash_fields(column: Column, documents: Iterable[Any]) -> list[Any]:
-    path, parse = column.field.path, column.parse
+    path, parse = column.field.path, column.parse_hash_value
     texts = [each.get(path) for each in documents]
     _charge_for_field(column, sum(map(len, filter(None, texts))))
     return [None if text is None else parse(text) for text in texts]
@@ -379,9 +396,9 @@ def _parse_json_field(column: Column, path: Path, document: Any) -> Any:
 def _estimate_json_bytes(column: Column, value: Any) -> int:
     """Estimate how many bytes of a JSON value a column has to process."""
     if type(value) is not list:
-        return len(value) if type(value) is str else _BYTES_PER_STEP
-    texts = () if column.field.vector else (each for each in value if type(each) is str)
-    return _BYTES_PER_STEP * len(value) + sum(map(len, texts))
+        return len(value) if type(value) is str else _INDEXED_BYTES_PER_BUDGET_STEP
+    texts = () if column.field.vector_parameters else (each for each in value if type(each) is str)
+    return _INDEXED_BYTES_PER_BUDGET_STEP * len(value) + sum(map(len, texts))
 
 
 def is_hash(value: Any) -> TypeGuard[dict[bytes, bytes]]:
@@ -393,14 +410,14 @@ def _first_match_as_text(value: Document, path: Path) -> bytes | None:
     """Return a path's first match: strings unchanged, and anything else as JSON."""
     if path.is_root:
         return value.text
-    found: Sequence[Any] = path.values(value.read())
+    found: Sequence[Any] = path.values(value.parsed_value())
     if not found or found[0] is None:
         return None
     return found[0].encode() if type(found[0]) is str else serialize(found[0])
 
 
 def _all_matches_as_json(value: Document, path: Path) -> bytes | None:
-    found = path.values(value.read())
+    found = path.values(value.parsed_value())
     return serialize_matches(found) if found else None
 
 
@@ -415,14 +432,14 @@ def find_index(name: bytes) -> Index | None:
     entries = metadata()
     alias = entries.get(ALIAS_METADATA_PREFIX + name)
     if alias is not None and INDEX_METADATA_PREFIX + name not in entries:
-        name = alias.command[-1]
+        name = alias.recreate_command[-1]
     found = entries.get(INDEX_METADATA_PREFIX + name)
     if found is None:
         return None
-    if isinstance(found.value, Error):
-        raise found.value
-    assert isinstance(found.value, Index)
-    return found.value
+    if isinstance(found.built_object, Error):
+        raise found.built_object
+    assert isinstance(found.built_object, Index)
+    return found.built_object
 
 
 def require_index(name: bytes) -> Index:

@@ -10,16 +10,16 @@ T = TypeVar("T")
 Suspendable: TypeAlias = Generator[Any, Any, T]
 
 #: The target duration of a batch, during which other clients have to wait.
-_BATCH_TARGET_NS: Final = 400_000
+_BATCH_TARGET_DURATION_NS: Final = 400_000
 _FIRST_BATCH_SIZE: Final = 16
 _BATCH_SIZE_MAX: Final = 2048
 #: The approximate memory used by a set element or a value in a row.
-ENTRY_BYTES: Final = 100
+RESULT_ENTRY_OVERHEAD_BYTES: Final = 100
 
 
-def charge_for_entries(count: int, extra_bytes: int = 0) -> None:
+def charge_for_result_entries(count: int, extra_bytes: int = 0) -> None:
     """Charge the budget for set elements or row values that the query retains."""
-    budget().spend(size_bytes=ENTRY_BYTES * count + extra_bytes)
+    budget().spend(size_bytes=RESULT_ENTRY_OVERHEAD_BYTES * count + extra_bytes)
 
 
 def run_in_batches(
@@ -28,14 +28,16 @@ def run_in_batches(
     """Call `process` on successive batches of items, pausing only if the work takes long."""
     index, size, spent_ns = 0, first_size or _FIRST_BATCH_SIZE, 0
     while index < len(items):
-        if spent_ns > _BATCH_TARGET_NS // 2 or size == _BATCH_SIZE_MAX:
+        if spent_ns > _BATCH_TARGET_DURATION_NS // 2 or size == _BATCH_SIZE_MAX:
             yield pause()
             spent_ns = 0
         started_ns = monotonic_ns()
         process(items[index : index + size])
         elapsed_ns = max(1, monotonic_ns() - started_ns)
         index, spent_ns = index + size, spent_ns + elapsed_ns
-        size = max(1, min(size * _BATCH_TARGET_NS // elapsed_ns, 4 * size, _BATCH_SIZE_MAX))
+        size = max(
+            1, min(size * _BATCH_TARGET_DURATION_NS // elapsed_ns, 4 * size, _BATCH_SIZE_MAX)
+        )
 
 
 def map_in_batches(items: Sequence[T], convert: Callable[[T], Any]) -> Suspendable[list[Any]]:

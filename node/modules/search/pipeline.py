@@ -12,25 +12,25 @@ from ....extension import budget
 from .cursors import CursorOptions, parse_cursor_options
 from .execution import sort_with_none_last
 from .expressions import Expression, compile_expression
-from .functions import Value, is_true
+from .functions import RowValue, is_true
 from .pacing import (
-    ENTRY_BYTES,
+    RESULT_ENTRY_OVERHEAD_BYTES,
     Suspendable,
-    charge_for_entries,
+    charge_for_result_entries,
     filter_in_batches,
     map_in_batches,
     run_in_batches,
 )
 from .reducing import Reducer, parse_reducer, sort_key
-from .requests import QUERY_OPTIONS, SearchRequest, parse_limit, parse_option
+from .requests import COMMON_QUERY_OPTION_PARSERS, SearchRequest, parse_limit, parse_option
 from .schema import ArgReader
 
-Row = dict[bytes, Value]
+Row = dict[bytes, RowValue]
 PipelineStep = Callable[[list[Row]], Suspendable[list[Row]]]
 #: The number of rows that SORTBY keeps without LIMIT or MAX.
 _DEFAULT_SORTBY_ROWS: Final = 10
 #: The number of rows that a reducer processes per budget step.
-_ROWS_REDUCED_PER_STEP: Final = 4
+_REDUCED_ROWS_PER_BUDGET_STEP: Final = 4
 
 
 @define
@@ -40,9 +40,9 @@ class Pipeline:
     request: SearchRequest
     #: Maps the names of the fields that the shards load to their paths.
     loaded_fields: dict[bytes, bytes] = field(factory=dict)
-    loads_all: bool = False
+    loads_all_fields: bool = False
     #: Whether the request includes LOAD and LIMIT.
-    has_load: bool = False
+    has_load_clause: bool = False
     has_limit: bool = False
     steps: list[PipelineStep] = field(factory=list)
     cursor_options: CursorOptions | None = None
@@ -57,7 +57,7 @@ class Pipeline:
             if name not in self._produced_fields:
                 self.loaded_fields.setdefault(name, name)
 
-    def read(self, args: ArgReader) -> None:
+    def parse_next_option(self, args: ArgReader) -> None:
         """Parse the next option. Raise Error if it is invalid."""
         arg = args.take("FT.AGGREGATE")
         option = arg.upper()
@@ -72,23 +72,23 @@ class Pipeline:
         elif option == b"LIMIT":
             self.add_limit(*parse_limit(args))
         elif option == b"ADDSCORES":
-            self.request.has_scores = True
+            self.request.returns_scores = True
         elif option == b"WITHCURSOR":
             self.cursor_options = parse_cursor_options(args)
         else:
-            parse_option(arg, self.request, args, QUERY_OPTIONS)
+            parse_option(arg, self.request, args, COMMON_QUERY_OPTION_PARSERS)
 
     def add_limit(self, offset: int, count: int) -> None:
         """Add a LIMIT step."""
         if self._last_sort_step is not None:
-            self._last_sort_step.count = offset + count
+            self._last_sort_step.max_rows = offset + count
         self._last_sort_step, self.has_limit = None, True
         self.steps.append(_LimitStep(offset, count))
 
     def _parse_load(self, args: ArgReader) -> None:
-        self.has_load = True
+        self.has_load_clause = True
         if args.accept(b"*"):
-            self.loads_all = True
+            self.loads_all_fields = True
             return
         names = ArgReader(args.take_counted_list("LOAD"))
         while names:
@@ -165,25 +165,25 @@ class _LimitStep:
 class _SortStep:
     """A SORTBY step."""
 
-    keys: list[tuple[bytes, bool]]
-    count: int
+    fields_and_directions: list[tuple[bytes, bool]]
+    max_rows: int
 
     def __call__(self, rows: list[Row]) -> Suspendable[list[Row]]:
         top_rows: list[Row] = []
 
         def add(batch: Sequence[Row]) -> None:
             top_rows.extend(batch)
-            if len(top_rows) > 2 * self.count:
+            if len(top_rows) > 2 * self.max_rows:
                 top_rows[:] = self._top_rows(top_rows)
 
         yield from run_in_batches(rows, add)
         return self._top_rows(top_rows)
 
     def _top_rows(self, rows: list[Row]) -> list[Row]:
-        budget().spend(len(rows) * len(self.keys))
-        for name, is_descending in reversed(self.keys):
+        budget().spend(len(rows) * len(self.fields_and_directions))
+        for name, is_descending in reversed(self.fields_and_directions):
             rows = sort_with_none_last(rows, partial(_row_sort_key, name), is_descending)
-        return rows[: self.count]
+        return rows[: self.max_rows]
 
 
 def _row_sort_key(name: bytes, row: Row) -> object:
@@ -191,11 +191,11 @@ def _row_sort_key(name: bytes, row: Row) -> object:
     return None if value is None else sort_key(value)
 
 
-def estimate_values_bytes(values: Iterable[Value]) -> int:
+def estimate_values_bytes(values: Iterable[RowValue]) -> int:
     """Estimate the memory used by a row's values."""
     size = 0
     for value in values:
-        size += ENTRY_BYTES + (len(value) if type(value) is bytes else 0)
+        size += RESULT_ENTRY_OVERHEAD_BYTES + (len(value) if type(value) is bytes else 0)
         if type(value) is list:
             size += estimate_values_bytes(value)
     return size
@@ -204,7 +204,7 @@ def estimate_values_bytes(values: Iterable[Value]) -> int:
 def _run_apply(name: bytes, calculate: Expression, rows: list[Row]) -> Suspendable[list[Row]]:
     def apply(row: Row) -> Row:
         value = row[name] = calculate(row)
-        charge_for_entries(0, estimate_values_bytes((value,)))
+        charge_for_result_entries(0, estimate_values_bytes((value,)))
         return row
 
     return (yield from map_in_batches(rows, apply))
@@ -213,31 +213,33 @@ def _run_apply(name: bytes, calculate: Expression, rows: list[Row]) -> Suspendab
 def _run_groupby(
     names: Sequence[bytes], reducers: dict[bytes, Reducer], rows: list[Row]
 ) -> Suspendable[list[Row]]:
-    groups: dict[tuple[Value, ...], list[Row]] = {}
+    groups: dict[tuple[RowValue, ...], list[Row]] = {}
 
     def add(row: Row) -> None:
         for values in _group_keys([*map(row.get, names)]):
             groups.setdefault(values, []).append(row)
 
-    def reduced(values: tuple[Value, ...]) -> Row:
+    def reduced(values: tuple[RowValue, ...]) -> Row:
         row, group = dict(zip(names, values, strict=True)), groups[values]
-        budget().spend(len(group) * len(reducers) / _ROWS_REDUCED_PER_STEP, ENTRY_BYTES)
+        budget().spend(
+            len(group) * len(reducers) / _REDUCED_ROWS_PER_BUDGET_STEP, RESULT_ENTRY_OVERHEAD_BYTES
+        )
         for name, reduce in reducers.items():
             row[name] = reduce(group)
-            charge_for_entries(0, estimate_values_bytes((row[name],)))
+            charge_for_result_entries(0, estimate_values_bytes((row[name],)))
         return row
 
     yield from map_in_batches(rows, add)
     return (yield from map_in_batches([*groups], reduced))
 
 
-def _group_keys(values: list[Value]) -> Iterable[tuple[Value, ...]]:
+def _group_keys(values: list[RowValue]) -> Iterable[tuple[RowValue, ...]]:
     """Return a row's group keys: one for each combination of its list values' elements."""
     if list not in map(type, values):
-        charge_for_entries(len(values))
+        charge_for_result_entries(len(values))
         return (tuple(values),)
     choices = [(value or [None]) if type(value) is list else [value] for value in values]
     count = prod(map(len, choices))
-    charge_for_entries(count * len(values))
+    charge_for_result_entries(count * len(values))
     budget().spend(count)
     return product(*choices)

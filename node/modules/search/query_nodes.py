@@ -16,16 +16,16 @@ from ....extension.unstable import filter_expired_keys
 from .columns import Column, GeoColumn, NumericColumn, TextColumn
 from .geo import METERS_PER_UNIT, GeoPosition, distance_m, latitude_range
 from .index import Index
-from .pacing import Suspendable, charge_for_entries, run_in_batches
+from .pacing import Suspendable, charge_for_result_entries, run_in_batches
 from .scoring import DEFAULT_SCORER, Scorer
 from .tokenizing import decode_for_display
 
 NO_DOCUMENTS: Final[Set[int]] = frozenset()
 Scores = Mapping[int, float]
 #: The number of set or list elements processed per budget step.
-ELEMENTS_PER_STEP: Final = 16
+SET_ELEMENTS_PER_BUDGET_STEP: Final = 16
 #: The maximum number of sets held for intersection, since each may contain every document.
-_INTERSECTED_SETS_MAX: Final = 8
+_SETS_HELD_FOR_INTERSECT_MAX: Final = 8
 
 
 @define
@@ -34,12 +34,12 @@ class SearchContext:
 
     index: Index
     #: Whether words also match other words with the same stem.
-    has_stems: bool = True
+    uses_stemming: bool = True
     #: The fields searched for unqualified words, or None for all.
-    text_fields: Sequence[bytes] | None = None
+    default_text_fields: Sequence[bytes] | None = None
     scorer: Scorer = DEFAULT_SCORER
     #: Vector distances, by the name that the query gives them.
-    distances: dict[bytes, Scores] = field(factory=dict)
+    vector_distances_by_alias: dict[bytes, Scores] = field(factory=dict)
 
     @property
     def all_doc_ids(self) -> Set[int]:
@@ -57,9 +57,9 @@ class SearchContext:
         expired = {*filter_expired_keys(map(keys.__getitem__, present))}
         return [each for each in present if keys[each] not in expired] if expired else present
 
-    def texts(self, names: Sequence[bytes] | None) -> list[TextColumn]:
+    def text_columns(self, names: Sequence[bytes] | None) -> list[TextColumn]:
         """Return the named text columns, or those searched by default if `names` is None."""
-        names = self.text_fields if names is None else names
+        names = self.default_text_fields if names is None else names
         columns: Iterable[Column | None] = (
             self.index.columns.values() if names is None else map(self.index.column_of, names)
         )
@@ -68,7 +68,7 @@ class SearchContext:
     def combine_union_scores(self, alternatives: Iterable[Scores]) -> Scores:
         """Combine the scores of alternatives in a union."""
         return merge_scores(
-            alternatives, max if self.scorer.uses_best_alternative else float.__add__
+            alternatives, max if self.scorer.uses_max_score_in_union else float.__add__
         )
 
 
@@ -88,36 +88,36 @@ class QueryNode:
     """A node in a query tree."""
 
     #: The node's type in FT.PROFILE and, if it has children, in FT.EXPLAIN.
-    kind: ClassVar[str]
+    profile_type_name: ClassVar[str]
 
     @property
     def children(self) -> "Sequence[QueryNode]":
         return ()
 
-    def prepare(self, search: SearchContext) -> Suspendable[None]:
+    def precompute_matches(self, search: SearchContext) -> Suspendable[None]:
         """Do the expensive work incrementally before `match` is called."""
         for child in self.children:
-            yield from child.prepare(search)
+            yield from child.precompute_matches(search)
 
     def match(self, search: SearchContext) -> Set[int]:
         """Return the current matches. The set may be a live view of the index."""
         raise NotImplementedError
 
-    def rank(self, search: SearchContext, doc_ids: Set[int]) -> Scores:
+    def score_documents(self, search: SearchContext, doc_ids: Set[int]) -> Scores:
         """Return the scores of these documents, omitting unscored ones. Call after `match`."""
-        return merge_scores(child.rank(search, doc_ids) for child in self.children)
+        return merge_scores(child.score_documents(search, doc_ids) for child in self.children)
 
     def explain(self, search: SearchContext) -> list[str]:
         """Return the node's lines for FT.EXPLAIN."""
-        return self._explain_children(f"{self.kind} {{", search)
+        return self._explain_children(f"{self.profile_type_name} {{", search)
 
     def _explain_children(self, title: str, search: SearchContext) -> list[str]:
-        return format_block(
+        return format_explain_block(
             title, (line for child in self.children for line in child.explain(search))
         )
 
 
-def format_block(title: str, lines: Iterable[str]) -> list[str]:
+def format_explain_block(title: str, lines: Iterable[str]) -> list[str]:
     """Return an indented block in braces. `title` must include the opening brace."""
     return [title, *(f"  {line}" for line in lines), "}"]
 
@@ -125,7 +125,7 @@ def format_block(title: str, lines: Iterable[str]) -> list[str]:
 class MatchAll(QueryNode):
     """The `*` query, which matches every document."""
 
-    kind = "WILDCARD"
+    profile_type_name = "WILDCARD"
 
     def match(self, search: SearchContext) -> Set[int]:
         return search.all_doc_ids
@@ -137,7 +137,7 @@ class MatchAll(QueryNode):
 class MatchNone(QueryNode):
     """A query that matches nothing, such as one that consists only of stop words."""
 
-    kind = "EMPTY"
+    profile_type_name = "EMPTY"
 
     def match(self, search: SearchContext) -> Set[int]:
         return NO_DOCUMENTS
@@ -150,8 +150,8 @@ class MatchNone(QueryNode):
 class NumericRange(QueryNode):
     """A numeric range: `@field:[1 (5]`."""
 
-    kind = "NUMERIC"
-    name: bytes
+    profile_type_name = "NUMERIC"
+    field_name: bytes
     low: float
     high: float
     #: Whether the lower and upper bounds are exclusive.
@@ -159,11 +159,11 @@ class NumericRange(QueryNode):
     is_high_exclusive: bool = False
 
     def match(self, search: SearchContext) -> Set[int]:
-        column = search.index.column_of(self.name)
+        column = search.index.column_of(self.field_name)
         if not isinstance(column, NumericColumn):
             return NO_DOCUMENTS
-        return _charge_for_scan(
-            column.sorted_values.between(
+        return _charge_for_set_scan(
+            column.sorted_values.doc_ids_in_range(
                 self.low,
                 self.high,
                 is_low_exclusive=self.is_low_exclusive,
@@ -178,7 +178,7 @@ class NumericRange(QueryNode):
         )
         return [
             "NUMERIC "
-            f"{{{self.low:f} {first} @{decode_for_display(self.name)} {second} {self.high:f}}}"
+            f"{{{self.low:f} {first} @{decode_for_display(self.field_name)} {second} {self.high:f}}}"
         ]
 
 
@@ -186,20 +186,20 @@ class NumericRange(QueryNode):
 class MissingField(QueryNode):
     """A test for a missing field: `ismissing(@field)`."""
 
-    kind = "MISSING"
-    name: bytes
+    profile_type_name = "MISSING"
+    field_name: bytes
 
     def match(self, search: SearchContext) -> Set[int]:
-        column = search.index.column_of(self.name)
+        column = search.index.column_of(self.field_name)
         if column is None or not column.field.indexes_missing:
-            name = decode_for_display(self.name)
+            name = decode_for_display(self.field_name)
             raise Error(
                 f"'ismissing' requires field '{name}' to be defined with 'INDEXMISSING'", ""
             )
-        return _charge_for_scan(search.all_doc_ids) - column.documents
+        return _charge_for_set_scan(search.all_doc_ids) - column.doc_ids
 
     def explain(self, search: SearchContext) -> list[str]:
-        return [f"ISMISSING{{{decode_for_display(self.name)}}}"]
+        return [f"ISMISSING{{{decode_for_display(self.field_name)}}}"]
 
 
 @define(eq=False)
@@ -215,10 +215,10 @@ class CandidateCheckingNode(QueryNode):
     def is_match(self, search: SearchContext, doc_id: int) -> bool:
         raise NotImplementedError
 
-    def prepare(self, search: SearchContext) -> Suspendable[None]:
+    def precompute_matches(self, search: SearchContext) -> Suspendable[None]:
         yield from super().prepare(search)
         candidates = [*self.candidates(search)]
-        charge_for_entries(len(candidates))
+        charge_for_result_entries(len(candidates))
         yield from run_in_batches(candidates, lambda batch: self._check_candidates(search, batch))
 
     def _check_candidates(self, search: SearchContext, doc_ids: Iterable[int]) -> None:
@@ -237,20 +237,22 @@ class CandidateCheckingNode(QueryNode):
 class GeoRadius(CandidateCheckingNode):
     """A geographic radius: `@field:[13.4 52.5 10 km]`."""
 
-    kind = "GEO"
-    name: bytes
+    profile_type_name = "GEO"
+    field_name: bytes
     center: GeoPosition
     radius: float
     unit: bytes
     _positions: Mapping[int, Sequence[GeoPosition]] = field(factory=dict, init=False)
 
     def candidates(self, search: SearchContext) -> Set[int]:
-        column = search.index.column_of(self.name)
+        column = search.index.column_of(self.field_name)
         if not isinstance(column, GeoColumn):
             return NO_DOCUMENTS
         self._positions = column.positions
         low, high = latitude_range(self.center, self.radius * METERS_PER_UNIT[self.unit])
-        return column.latitudes.between(low, high, is_low_exclusive=False, is_high_exclusive=False)
+        return column.latitudes.doc_ids_in_range(
+            low, high, is_low_exclusive=False, is_high_exclusive=False
+        )
 
     def is_match(self, search: SearchContext, doc_id: int) -> bool:
         radius_m = self.radius * METERS_PER_UNIT[self.unit]
@@ -264,16 +266,17 @@ class GeoRadius(CandidateCheckingNode):
             f"{self.radius:f} {decode_for_display(self.unit)}",
         )
         return [
-            f"GEO {decode_for_display(self.name)}:{{{longitude:f},{latitude:f} --> {radius_text}}}"
+            "GEO "
+            f"{decode_for_display(self.field_name)}:{{{longitude:f},{latitude:f} --> {radius_text}}}"
         ]
 
 
 # --- combinations --------------------------------------------------------------------------------
 
 
-def _charge_for_scan(documents: Set[int]) -> Set[int]:
+def _charge_for_set_scan(documents: Set[int]) -> Set[int]:
     """Charge the budget for one pass over a set, and return the set."""
-    budget().spend(len(documents) / ELEMENTS_PER_STEP)
+    budget().spend(len(documents) / SET_ELEMENTS_PER_BUDGET_STEP)
     return documents
 
 
@@ -281,9 +284,9 @@ def intersect_sets(found: Iterable[Set[int]]) -> Set[int]:
     """Return the intersection of the sets, starting with the smallest."""
     rest = iter(found)
     common = next(rest)
-    while batch := [*islice(rest, _INTERSECTED_SETS_MAX)]:
+    while batch := [*islice(rest, _SETS_HELD_FOR_INTERSECT_MAX)]:
         common = reduce(
-            lambda one, other: _charge_for_scan(one) & other, sorted([common, *batch], key=len)
+            lambda one, other: _charge_for_set_scan(one) & other, sorted([common, *batch], key=len)
         )
     return common
 
@@ -296,34 +299,36 @@ def union_sets(found: Iterable[Set[int]]) -> Set[int]:
         return first
     union: set[int] = set()
     for each in chain((first, second), rest):
-        union.update(_charge_for_scan(each))
+        union.update(_charge_for_set_scan(each))
     return union
 
 
 @frozen(eq=False)
 class _MultiChildNode(QueryNode):
-    parts: Sequence[QueryNode]
+    child_nodes: Sequence[QueryNode]
 
     @property
     def children(self) -> Sequence[QueryNode]:
-        return self.parts
+        return self.child_nodes
 
 
 class Intersection(_MultiChildNode):
     """The intersection of several nodes."""
 
-    kind = "INTERSECT"
+    profile_type_name = "INTERSECT"
 
     def match(self, search: SearchContext) -> Set[int]:
-        required = [part for part in self.parts if not isinstance(part, Negation | OptionalClause)]
+        required = [
+            part for part in self.child_nodes if not isinstance(part, Negation | OptionalClause)
+        ]
         found = (
             intersect_sets(part.match(search) for part in required)
             if required
             else search.all_doc_ids
         )
-        for part in self.parts:
+        for part in self.child_nodes:
             if isinstance(part, Negation):
-                found = _charge_for_scan(found) - part.child.match(search)
+                found = _charge_for_set_scan(found) - part.child.match(search)
             elif isinstance(part, OptionalClause):
                 part.match(search)
         return found
@@ -332,13 +337,15 @@ class Intersection(_MultiChildNode):
 class UnionNode(_MultiChildNode):
     """The union of several nodes."""
 
-    kind = "UNION"
+    profile_type_name = "UNION"
 
     def match(self, search: SearchContext) -> Set[int]:
-        return union_sets(part.match(search) for part in self.parts)
+        return union_sets(part.match(search) for part in self.child_nodes)
 
-    def rank(self, search: SearchContext, doc_ids: Set[int]) -> Scores:
-        return search.combine_union_scores(part.rank(search, doc_ids) for part in self.parts)
+    def score_documents(self, search: SearchContext, doc_ids: Set[int]) -> Scores:
+        return search.combine_union_scores(
+            part.score_documents(search, doc_ids) for part in self.child_nodes
+        )
 
 
 @frozen(eq=False)
@@ -350,18 +357,18 @@ class _SingleChildNode(QueryNode):
         return (self.child,)
 
     def explain(self, search: SearchContext) -> list[str]:
-        return self._explain_children(f"{self.kind}{{", search)
+        return self._explain_children(f"{self.profile_type_name}{{", search)
 
 
 class Negation(_SingleChildNode):
     """A negation: `-part`."""
 
-    kind = "NOT"
+    profile_type_name = "NOT"
 
     def match(self, search: SearchContext) -> Set[int]:
-        return _charge_for_scan(search.all_doc_ids) - self.child.match(search)
+        return _charge_for_set_scan(search.all_doc_ids) - self.child.match(search)
 
-    def rank(self, search: SearchContext, doc_ids: Set[int]) -> Scores:
+    def score_documents(self, search: SearchContext, doc_ids: Set[int]) -> Scores:
         """Return no scores, since excluded terms don't affect the ranking."""
         return {}
 
@@ -369,7 +376,7 @@ class Negation(_SingleChildNode):
 class OptionalClause(_SingleChildNode):
     """An optional clause, which only increases scores: `~part`."""
 
-    kind = "OPTIONAL"
+    profile_type_name = "OPTIONAL"
 
     def match(self, search: SearchContext) -> Set[int]:
         self.child.match(search)
@@ -380,14 +387,14 @@ class OptionalClause(_SingleChildNode):
 class WeightedClause(_SingleChildNode):
     """A weighted clause: `part=>{$weight: 2}`."""
 
-    kind = "WEIGHT"
+    profile_type_name = "WEIGHT"
     weight: float
 
     def match(self, search: SearchContext) -> Set[int]:
         return self.child.match(search)
 
-    def rank(self, search: SearchContext, doc_ids: Set[int]) -> Scores:
-        scores = self.child.rank(search, doc_ids)
+    def score_documents(self, search: SearchContext, doc_ids: Set[int]) -> Scores:
+        scores = self.child.score_documents(search, doc_ids)
         return {doc_id: self.weight * score for doc_id, score in scores.items()}
 
     def explain(self, search: SearchContext) -> list[str]:

@@ -6,27 +6,27 @@ from typing import Final
 
 from ....extension import Error, random_generator
 from .expressions import Row
-from .functions import Value, as_integer, as_number, as_text
-from .schema import reject_option
+from .functions import RowValue, as_integer, as_number, as_text
+from .schema import raise_unsupported_option
 
-Reducer = Callable[[Sequence[Row]], Value]
+Reducer = Callable[[Sequence[Row]], RowValue]
 
 
-def sort_key(value: Value) -> tuple[bool, float, bytes]:
+def sort_key(value: RowValue) -> tuple[bool, float, bytes]:
     """Return a sort key that orders numbers before strings."""
     if isinstance(value, float):
         return False, value, b""
     return True, 0.0, as_text(value)
 
 
-def _field_values(rows: Sequence[Row], name: bytes) -> list[Value]:
+def _field_values(rows: Sequence[Row], name: bytes) -> list[RowValue]:
     return [row[name] for row in rows if row.get(name) is not None]
 
 
 def _numeric_reducer(
     calculate: Callable[[Sequence[float]], float], empty: float
-) -> Callable[..., Value]:
-    def reduce(rows: Sequence[Row], name: bytes) -> Value:
+) -> Callable[..., RowValue]:
+    def reduce(rows: Sequence[Row], name: bytes) -> RowValue:
         numbers = [
             number
             for value in _field_values(rows, name)
@@ -52,7 +52,7 @@ def _count_distinct(rows: Sequence[Row], name: bytes) -> float:
     return float(len({as_text(value) for value in _field_values(rows, name)}))
 
 
-def _quantile(rows: Sequence[Row], name: bytes, quantile_arg: bytes) -> Value:
+def _quantile(rows: Sequence[Row], name: bytes, quantile_arg: bytes) -> RowValue:
     quantile = as_number(quantile_arg)
     if quantile is None or not 0 <= quantile <= 1:
         raise Error("Percentage must be between 0.0 and 1.0", "")
@@ -62,12 +62,12 @@ def _quantile(rows: Sequence[Row], name: bytes, quantile_arg: bytes) -> Value:
     return numbers[max(0, math.ceil(quantile * len(numbers)) - 1)] if numbers else math.nan
 
 
-def _to_list(rows: Sequence[Row], name: bytes) -> Value:
+def _to_list(rows: Sequence[Row], name: bytes) -> RowValue:
     lists = (value if type(value) is list else [value] for value in _field_values(rows, name))
     return [*{as_text(each): None for values in lists for each in values}]
 
 
-def _first_value(rows: Sequence[Row], name: bytes, *order: bytes) -> Value:
+def _first_value(rows: Sequence[Row], name: bytes, *order: bytes) -> RowValue:
     if order:
         if order[0].upper() != b"BY" or len(order) not in (2, 3):
             raise Error("Unknown arguments for FIRST_VALUE", "")
@@ -78,7 +78,7 @@ def _first_value(rows: Sequence[Row], name: bytes, *order: bytes) -> Value:
     return rows[0].get(name) if rows else None
 
 
-def _random_sample(rows: Sequence[Row], name: bytes, count: bytes) -> Value:
+def _random_sample(rows: Sequence[Row], name: bytes, count: bytes) -> RowValue:
     values = [*map(as_text, _field_values(rows, name))]
     sample_size = max(0, min(len(values), as_integer(count)))
     for index in range(sample_size):
@@ -87,7 +87,7 @@ def _random_sample(rows: Sequence[Row], name: bytes, count: bytes) -> Value:
     return values[:sample_size]
 
 
-_REDUCERS: Final[Mapping[bytes, tuple[Sequence[int], Callable[..., Value]]]] = {
+_REDUCERS: Final[Mapping[bytes, tuple[Sequence[int], Callable[..., RowValue]]]] = {
     b"COUNT": ((0,), lambda rows: float(len(rows))),
     b"COUNT_DISTINCT": ((1,), _count_distinct),
     b"COUNT_DISTINCTISH": ((1,), _count_distinct),
@@ -107,7 +107,7 @@ def parse_reducer(name: bytes, arguments: Sequence[bytes]) -> tuple[Reducer, lis
     """Return a reducer and the fields it reads. Raise Error if the clause is invalid."""
     found = _REDUCERS.get(name.upper())
     if found is None:
-        reject_option(b"REDUCE " + name)
+        raise_unsupported_option(b"REDUCE " + name)
     allowed_arg_counts, function = found
     if len(arguments) not in allowed_arg_counts:
         raise Error(f"Bad arguments for {name.decode()}: wrong number of arguments", "")

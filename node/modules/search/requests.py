@@ -7,7 +7,7 @@ from attrs import define, field
 
 from ....extension import Error, parse_float
 from .query_nodes import NumericRange, QueryNode
-from .schema import ArgReader, reject_option
+from .schema import ArgReader, raise_unsupported_option
 from .scoring import DEFAULT_SCORER, Scorer, lookup_scorer
 from .syntax import parse_geo_radius
 from .tokenizing import decode_for_display
@@ -24,20 +24,20 @@ class SearchRequest:
     """A parsed search request."""
 
     query: bytes
-    has_content: bool = True
-    has_scores: bool = False
-    has_stems: bool = True
+    returns_content: bool = True
+    returns_scores: bool = False
+    uses_stemming: bool = True
     #: The fields to return and their names in the reply, or None for all.
     return_fields: list[tuple[bytes, bytes]] | None = None
     #: Whether JSON paths return all of their matches as a list.
-    returns_all_matches: bool = False
+    returns_all_json_matches: bool = False
     scorer: Scorer = DEFAULT_SCORER
     #: Conditions that apply in addition to the query.
     filters: list[QueryNode] = field(factory=list)
     slop: int | None = None
     is_in_order: bool = False
-    keys: list[bytes] | None = None
-    text_fields: list[bytes] | None = None
+    inkeys: list[bytes] | None = None
+    infields: list[bytes] | None = None
     sort_by: bytes | None = None
     is_descending: bool = False
     offset: int = 0
@@ -63,8 +63,8 @@ def _parse_dialect(request: SearchRequest, args: ArgReader) -> None:
     if not 1 <= dialect <= 4:
         raise Error("DIALECT requires a non negative integer >=1 and <= 4", "")
     if dialect == 1:
-        reject_option(b"DIALECT 1")
-    request.returns_all_matches = dialect > 2
+        raise_unsupported_option(b"DIALECT 1")
+    request.returns_all_json_matches = dialect > 2
 
 
 def parse_limit(args: ArgReader) -> tuple[int, int]:
@@ -85,7 +85,7 @@ def _parse_return_fields(request: SearchRequest, args: ArgReader) -> None:
         request.return_fields.append(
             (name, returned.take("AS") if returned.accept(b"AS") else name)
         )
-    request.has_content = request.has_content and bool(request.return_fields)
+    request.returns_content = request.returns_content and bool(request.return_fields)
 
 
 def _parse_sortby(request: SearchRequest, args: ArgReader) -> None:
@@ -117,7 +117,7 @@ def _parse_geofilter(request: SearchRequest, args: ArgReader) -> None:
 def _parse_language(request: SearchRequest, args: ArgReader) -> None:
     language = args.take("LANGUAGE")
     if language.lower() != b"english":
-        reject_option(b"LANGUAGE " + language)
+        raise_unsupported_option(b"LANGUAGE " + language)
 
 
 def _option_setter(
@@ -132,7 +132,7 @@ def _parse_limit_option(request: SearchRequest, args: ArgReader) -> None:
 
 OptionParsers = Mapping[bytes, Callable[[SearchRequest, ArgReader], object]]
 #: Options shared by all commands that take a query.
-QUERY_OPTIONS: Final[OptionParsers] = {
+COMMON_QUERY_OPTION_PARSERS: Final[OptionParsers] = {
     b"VERBATIM": _option_setter("has_stems", lambda args: False),
     b"SLOP": _option_setter("slop", lambda args: args.take_integer("SLOP")),
     b"INORDER": _option_setter("is_in_order", lambda args: True),
@@ -143,7 +143,7 @@ QUERY_OPTIONS: Final[OptionParsers] = {
     b"TIMEOUT": _option_setter("timeout_ms", lambda args: args.take_integer("TIMEOUT")),
 }
 _SEARCH_OPTIONS: Final[OptionParsers] = {
-    **QUERY_OPTIONS,
+    **COMMON_QUERY_OPTION_PARSERS,
     b"NOCONTENT": _option_setter("has_content", lambda args: False),
     b"WITHSCORES": _option_setter("has_scores", lambda args: True),
     b"RETURN": _parse_return_fields,
@@ -161,7 +161,7 @@ def parse_option(
 ) -> None:
     """Parse an option's arguments. Raise Error if it is unknown or unsupported."""
     if option.upper() in _UNSUPPORTED_OPTIONS:
-        reject_option(option)
+        raise_unsupported_option(option)
     if option.upper() not in options:
         position = args.place - 1
         raise Error(

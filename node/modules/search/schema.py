@@ -34,14 +34,14 @@ _VECTOR_ELEMENT_TYPES: Final[Mapping[bytes, tuple[int, bytes]]] = {
 }
 _DIMENSIONS_MAX: Final = 32768
 #: Vector parameters that only tune the speed and memory use of approximate indexes.
-_TUNING_PARAMETERS: Final = (
+_VECTOR_TUNING_PARAMETERS: Final = (
     *(b"INITIAL_CAP", b"BLOCK_SIZE", b"M", b"EF_CONSTRUCTION", b"EF_RUNTIME", b"EPSILON"),
     *(b"GRAPH_MAX_DEGREE", b"CONSTRUCTION_WINDOW_SIZE", b"SEARCH_WINDOW_SIZE"),
     *(b"COMPRESSION", b"TRAINING_THRESHOLD", b"REDUCE"),
 )
 
 
-def reject_option(option: bytes) -> NoReturn:
+def raise_unsupported_option(option: bytes) -> NoReturn:
     """Raise the error for an unsupported RediSearch option."""
     name = option.upper().decode("utf-8", "replace")
     raise Error(f"the option {name} is not supported by Clustrio")
@@ -83,7 +83,7 @@ class ArgReader:
             )
         return number
 
-    def number(self, arg_name: str) -> float:
+    def take_float(self, arg_name: str) -> float:
         number = parse_float(self.take(arg_name))
         if number is None:
             raise Error(
@@ -117,7 +117,7 @@ class VectorParameters:
         return self.dimensions * _VECTOR_ELEMENT_TYPES[self.element_type][0]
 
     @property
-    def kind(self) -> bytes:
+    def element_type_code(self) -> bytes:
         return _VECTOR_ELEMENT_TYPES[self.element_type][1]
 
 
@@ -132,9 +132,9 @@ class Field:
     type: bytes
     weight: float = 1.0
     #: If None, each JSON string is a single tag.
-    separator: bytes | None = None
+    tag_separator: bytes | None = None
     is_case_sensitive: bool = False
-    has_stems: bool = True
+    uses_stemming: bool = True
     is_sortable: bool = False
     #: Whether to sort by the exact string instead of its lowercase form.
     sorts_unnormalized: bool = False
@@ -143,14 +143,14 @@ class Field:
     indexes_missing: bool = False
     #: Only reported, never used: suffix queries scan all words.
     has_suffix_trie: bool = False
-    vector: VectorParameters | None = None
+    vector_parameters: VectorParameters | None = None
 
 
 @frozen
 class Schema:
     """The definition of an index."""
 
-    type: bytes = b"HASH"
+    document_type: bytes = b"HASH"
     prefixes: tuple[bytes, ...] = (b"",)
     default_score: float = 1.0
     stop_words: frozenset[str] = STOP_WORDS
@@ -186,17 +186,17 @@ def _parse_schema_option(schema: Schema, reader: ArgReader) -> Schema:
         kind = reader.take("ON")
         if kind.upper() not in (b"HASH", b"JSON"):
             raise Error(f"Invalid rule type: {kind.decode('utf-8', 'replace')}", "")
-        return evolve(schema, type=kind.upper())
+        return evolve(schema, document_type=kind.upper())
     if option == b"PREFIX":
         return evolve(schema, prefixes=tuple(reader.take_counted_list("PREFIX")) or (b"",))
     if option == b"SCORE":
-        score = reader.number("SCORE")
+        score = reader.take_float("SCORE")
         if not 0 <= score <= 1:
             raise Error("Invalid score: it must be between 0 and 1", "")
         return evolve(schema, default_score=score)
     if option == b"LANGUAGE":
         if (language := reader.take("LANGUAGE")).lower() != b"english":
-            reject_option(b"LANGUAGE " + language)
+            raise_unsupported_option(b"LANGUAGE " + language)
         return schema
     if option == b"STOPWORDS":
         stop_words = frozenset(
@@ -211,7 +211,7 @@ def _parse_schema_option(schema: Schema, reader: ArgReader) -> Schema:
             reader.take(option.decode())
         return schema
     if option in _UNSUPPORTED_OPTIONS or option == b"NOFIELDS":
-        reject_option(option)
+        raise_unsupported_option(option)
     raise Error(f"Unknown argument `{option.decode('utf-8', 'replace')}`", "")
 
 
@@ -224,7 +224,7 @@ def with_parsed_fields(schema: Schema, reader: ArgReader) -> Schema:
         raise Error("Fields arguments are missing", "")
     fields = [*schema.fields]
     while reader:
-        field = _parse_field(reader, is_json=schema.type == b"JSON")
+        field = _parse_field(reader, is_json=schema.document_type == b"JSON")
         if any(each.name == field.name for each in fields):
             name = field.name.decode("utf-8", "replace")
             raise Error(f"Duplicate field in schema - {name}", "")
@@ -242,9 +242,9 @@ def _parse_field(reader: ArgReader, *, is_json: bool) -> Field:
     if kind not in _FIELD_TYPES:
         raise Error(f"Invalid field type for field `{display_name}`", "")
     separator = None if is_json or kind != b"TAG" else b","
-    field = Field(path, name, kind, separator=separator)
+    field = Field(path, name, kind, tag_separator=separator)
     if kind == b"VECTOR":
-        field = evolve(field, vector=_parse_vector_parameters(reader))
+        field = evolve(field, vector_parameters=_parse_vector_parameters(reader))
     while reader and (change := _FIELD_OPTIONS.get(_peek(reader))) is not None:
         option = reader.take("")
         types, apply = change
@@ -252,7 +252,7 @@ def _parse_field(reader: ArgReader, *, is_json: bool) -> Field:
             raise Error(f"{option.decode()} does not belong to a field of type {kind.decode()}")
         field = apply(field, reader)
     if reader and _peek(reader) in _UNSUPPORTED_OPTIONS:
-        reject_option(reader.take(""))
+        raise_unsupported_option(reader.take(""))
     return field
 
 
@@ -267,11 +267,11 @@ def _with_separator(field: Field, reader: ArgReader) -> Field:
     if len(separator) != 1:
         text = separator.decode("utf-8", "replace")
         raise Error(f"Tag separator must be a single character. Got `{text}`", "")
-    return evolve(field, separator=separator)
+    return evolve(field, tag_separator=separator)
 
 
 def _with_weight(field: Field, reader: ArgReader) -> Field:
-    return evolve(field, weight=reader.number("WEIGHT"))
+    return evolve(field, weight=reader.take_float("WEIGHT"))
 
 
 _ALL_FIELD_TYPES: Final = _FIELD_TYPES
@@ -281,7 +281,7 @@ _FIELD_OPTIONS: Final[
     Mapping[bytes, tuple[Sequence[bytes], Callable[[Field, ArgReader], Field]]]
 ] = {
     b"WEIGHT": ((b"TEXT",), _with_weight),
-    b"NOSTEM": ((b"TEXT",), lambda field, reader: evolve(field, has_stems=False)),
+    b"NOSTEM": ((b"TEXT",), lambda field, reader: evolve(field, uses_stemming=False)),
     b"SEPARATOR": ((b"TAG",), _with_separator),
     b"CASESENSITIVE": ((b"TAG",), lambda field, reader: evolve(field, is_case_sensitive=True)),
     b"WITHSUFFIXTRIE": (
@@ -299,14 +299,14 @@ _FIELD_OPTIONS: Final[
 def _parse_vector_parameters(reader: ArgReader) -> VectorParameters:
     algorithm = reader.take("vector similarity algorithm").upper()
     if algorithm not in _VECTOR_ALGORITHMS:
-        reject_option(b"VECTOR " + algorithm)
+        raise_unsupported_option(b"VECTOR " + algorithm)
     args = ArgReader(reader.take_counted_list("vector similarity number of parameters"))
     values: dict[bytes, bytes] = {}
     while args:
         name = args.take("").upper()
         value = args.take(f"vector similarity {algorithm.decode()} index")
-        if name not in (b"TYPE", b"DIM", b"DISTANCE_METRIC", *_TUNING_PARAMETERS):
-            reject_option(b"VECTOR " + name)
+        if name not in (b"TYPE", b"DIM", b"DISTANCE_METRIC", *_VECTOR_TUNING_PARAMETERS):
+            raise_unsupported_option(b"VECTOR " + name)
         values[name] = value
     for name in (b"TYPE", b"DIM", b"DISTANCE_METRIC"):
         if name not in values:
@@ -320,10 +320,10 @@ def _parse_vector_parameters(reader: ArgReader) -> VectorParameters:
         raise Error("Bad arguments for vector similarity DIM: it must be a number up to 32768", "")
     element_type, metric = values[b"TYPE"].upper(), values[b"DISTANCE_METRIC"].upper()
     if element_type not in _VECTOR_ELEMENT_TYPES:
-        reject_option(b"VECTOR TYPE " + element_type)
+        raise_unsupported_option(b"VECTOR TYPE " + element_type)
     if metric not in _DISTANCE_METRICS:
-        reject_option(b"VECTOR DISTANCE_METRIC " + metric)
+        raise_unsupported_option(b"VECTOR DISTANCE_METRIC " + metric)
     tuning_parameters = {
-        name: value for name, value in values.items() if name in _TUNING_PARAMETERS
+        name: value for name, value in values.items() if name in _VECTOR_TUNING_PARAMETERS
     }
     return VectorParameters(algorithm, element_type, dimensions, metric, tuning_parameters)

@@ -7,7 +7,7 @@ from typing import Final
 from attrs import frozen
 
 from .index import Index
-from .schema import reject_option
+from .schema import raise_unsupported_option
 
 #: Computes a score from a document's number and the word's frequency in it.
 ScoreFormula = Callable[[int, float], float]
@@ -24,9 +24,9 @@ class Scorer:
     #: Builds the formula for a word, given the number of documents that contain it.
     make_formula: Callable[[Index, int], ScoreFormula]
     #: Transforms the sum of all words' scores.
-    finish: Callable[[float], float] | None = None
+    transform_total_score: Callable[[float], float] | None = None
     #: Whether only the best-scoring alternative of a union counts.
-    uses_best_alternative: bool = False
+    uses_max_score_in_union: bool = False
     #: Whether scores are normalized by the highest score across all shards.
     is_normalized: bool = False
 
@@ -80,7 +80,7 @@ _SCORERS: Final[Mapping[bytes, Scorer]] = {
     b"BM25": Scorer(_legacy_bm25),
     b"TFIDF": Scorer(_tfidf),
     b"TFIDF.DOCNORM": Scorer(_tfidf_docnorm),
-    b"DISMAX": Scorer(_term_frequency_formula, uses_best_alternative=True),
+    b"DISMAX": Scorer(_term_frequency_formula, uses_max_score_in_union=True),
     b"DOCSCORE": Scorer(_term_frequency_formula, lambda score: 1.0),
     # HAMMING compares payloads, and scores documents without a payload as 0.
     b"HAMMING": Scorer(_term_frequency_formula, lambda score: 0.0),
@@ -90,5 +90,5 @@ _SCORERS: Final[Mapping[bytes, Scorer]] = {
 def lookup_scorer(name: bytes) -> Scorer:
     """Look up a scorer by name. Raise Error if it isn't supported."""
     if name.upper() not in _SCORERS:
-        reject_option(b"SCORER " + name)
+        raise_unsupported_option(b"SCORER " + name)
     return _SCORERS[name.upper()]

@@ -23,9 +23,9 @@ ROW_KEY, ROW_DISTANCE, ROW_FIELDS, ROW_SCORE, ROW_SORT_KEY = range(5)
 class ShardMatches(NamedTuple):
     """The results from one shard."""
 
-    total: int
+    total_match_count: int
     #: The K of a KNN query, or -1.
-    knn_count: int
+    knn_k: int
     rows: list[Any]
     #: Only sent for FT.SEARCH.
     best_score: float = 0.0
@@ -34,7 +34,7 @@ class ShardMatches(NamedTuple):
 def _search_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[ShardMatches]:
     request = parse_search_request(args)
     finder = QueryExecution(index, request)
-    search, nearest = finder.search, finder.nearest
+    search, nearest = finder.search_context, finder.knn_clause
     name = request.sort_by or (None if nearest is None else nearest.distance_alias)
 
     def order(doc_ids: list[int]) -> Iterable[Any]:
@@ -42,9 +42,9 @@ def _search_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[ShardMa
             return finder.scores_of(doc_ids).values()
         return map(_make_sort_key_reader(search, name), doc_ids)
 
-    count = -1 if nearest is None or nearest.count is None else nearest.count
+    count = -1 if nearest is None or nearest.knn_k is None else nearest.knn_k
     best_score = 0.0
-    if request.scorer.is_normalized and request.has_scores and request.sort_by and count < 0:
+    if request.scorer.is_normalized and request.returns_scores and request.sort_by and count < 0:
         # With SORTBY, the document with the best score may not be among the rows.
         first = yield from QueryExecution(index, request).top_matches_by_score(1)
         best_score = first[0][1] if first else 0.0
@@ -52,8 +52,8 @@ def _search_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[ShardMa
     total, chosen = yield from finder.top_matches(
         order, top_count, is_descending=_is_sorted_descending(request, count)
     )
-    scores = finder.scores_of([doc_id for doc_id, _ in chosen]) if request.has_scores else {}
-    distances = {} if nearest is None else search.distances[nearest.distance_alias]
+    scores = finder.scores_of([doc_id for doc_id, _ in chosen]) if request.returns_scores else {}
+    distances = {} if nearest is None else search.vector_distances_by_alias[nearest.distance_alias]
     read = _make_fields_reader(search, request)
     # A standalone node doesn't need to read the rows before the offset.
     skipped = 0 if is_clustered() else request.offset
@@ -76,8 +76,8 @@ def _make_sort_key_reader(search: SearchContext, name: bytes) -> Callable[[int],
 
     Strings are lowercased unless the field has the UNF option.
     """
-    if name in search.distances:
-        return search.distances[name].get
+    if name in search.vector_distances_by_alias:
+        return search.vector_distances_by_alias[name].get
     column = search.index.column_of(name)
     if isinstance(column, NumericColumn):
         values_by_doc = column.values_by_doc
@@ -98,11 +98,11 @@ def _make_fields_reader(
     search: SearchContext, request: SearchRequest
 ) -> Callable[[int], list[bytes] | None]:
     """Return a function that reads a document's field names and values for the reply."""
-    index, distances = search.index, search.distances
-    if not request.has_content:
+    index, distances = search.index, search.vector_distances_by_alias
+    if not request.returns_content:
         return lambda doc_id: None
     returned = request.return_fields or []
-    if request.return_fields is None and index.schema.type == b"JSON":
+    if request.return_fields is None and index.schema.document_type == b"JSON":
         first = request.sort_by
         names = [b"$"] if first is None or first in distances else [first, b"$"]
         returned = [(name, name) for name in names]
@@ -110,7 +110,7 @@ def _make_fields_reader(
         (
             name,
             alias,
-            index.make_field_reader(name, returns_all_matches=request.returns_all_matches),
+            index.make_field_reader(name, returns_all_matches=request.returns_all_json_matches),
         )
         for name, alias in returned
     ]
@@ -151,7 +151,7 @@ def merge_shard_rows(shards: Sequence[ShardMatches]) -> tuple[int, list[Any]]:
     if knn_count >= 0:
         rows = nsmallest(knn_count, rows, key=itemgetter(ROW_DISTANCE))
         return len(rows), rows
-    return sum(shard.total - len(shard.rows) for shard in shards) + len(rows), rows
+    return sum(shard.total_match_count - len(shard.rows) for shard in shards) + len(rows), rows
 
 
 def search_reply(request: SearchRequest, shard_results: Sequence[Any], warnings: list[str]) -> Any:
@@ -160,21 +160,21 @@ def search_reply(request: SearchRequest, shard_results: Sequence[Any], warnings:
     total, rows = merge_shard_rows(shards)
     if len(shards) > 1:
         rows = sort_with_none_last(
-            rows, itemgetter(ROW_SORT_KEY), _is_sorted_descending(request, shards[0].knn_count)
+            rows, itemgetter(ROW_SORT_KEY), _is_sorted_descending(request, shards[0].knn_k)
         )
     scores = chain((row[ROW_SCORE] or 0 for row in rows), (shard.best_score for shard in shards))
     score_divisor = request.scorer.normalization_divisor(scores)
     rows = rows[request.offset : request.offset + request.count]
-    for row in rows if request.has_scores else ():
+    for row in rows if request.returns_scores else ():
         row[ROW_SCORE] /= score_divisor
     if resp_version() > 2:
         return resp3_results_reply(total, [_row_to_map(row, request) for row in rows], warnings)
     reply: list[Any] = [total]
     for row in rows:
         reply.append(row[ROW_KEY])
-        if request.has_scores:
+        if request.returns_scores:
             reply.append(row[ROW_SCORE])
-        if request.has_content:
+        if request.returns_content:
             reply.append(row[ROW_FIELDS])
     return reply
 
@@ -192,9 +192,9 @@ def resp3_results_reply(total: int, results: list[Any], warnings: list[str]) -> 
 
 def _row_to_map(row: Sequence[Any], request: SearchRequest) -> dict[str, Any]:
     result: dict[str, Any] = {"id": row[ROW_KEY]}
-    if request.has_scores:
+    if request.returns_scores:
         result["score"] = row[ROW_SCORE]
-    if request.has_content:
+    if request.returns_content:
         fields = iter(row[ROW_FIELDS])
         result["extra_attributes"] = dict(zip(fields, fields, strict=True))
     result["values"] = []

@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from typing import Final
 
 _VOWELS: Final = "aeiouy"
-_REGION_BOUNDARY: Final = re.compile(r"[aeiouy][^aeiouy]")
-_SPECIAL_PREFIXES: Final = re.compile(r"gener|commun|arsen")
+_R1_R2_BOUNDARY_PATTERN: Final = re.compile(r"[aeiouy][^aeiouy]")
+_SPECIAL_R1_PREFIX_PATTERN: Final = re.compile(r"gener|commun|arsen")
 _VOWEL: Final = re.compile(r"[aeiouy]")
 #: A short syllable at the end of a word.
 _SHORT_SYLLABLE: Final = re.compile(r"(?:[^aeiouy][aeiouy][^aeiouywxY]|^[aeiouy][^aeiouy])$")
@@ -104,14 +104,14 @@ def stem(word: str) -> str:
     if word.endswith(_ALL_SUFFIXES):
         word = _replace_suffix(word, _STEP_2_SUFFIXES, r1_start, r2_start)
         word = _replace_suffix(word, _STEP_3_SUFFIXES, r1_start, r2_start)
-        word = _without_suffix(word, r2_start)
-    return _without_last_letter(word, r1_start, r2_start).replace("Y", "y")
+        word = _without_step_4_suffix(word, r2_start)
+    return _without_final_e_or_l(word, r1_start, r2_start).replace("Y", "y")
 
 
 def _find_r1_r2(word: str) -> tuple[int, int]:
-    special = _SPECIAL_PREFIXES.match(word) or _REGION_BOUNDARY.search(word)
+    special = _SPECIAL_R1_PREFIX_PATTERN.match(word) or _R1_R2_BOUNDARY_PATTERN.search(word)
     r1_start = special.end() if special else len(word)
-    found = _REGION_BOUNDARY.search(word, r1_start)
+    found = _R1_R2_BOUNDARY_PATTERN.search(word, r1_start)
     return r1_start, found.end() if found else len(word)
 
 
@@ -157,7 +157,7 @@ def _replace_suffix(word: str, endings: Mapping[str, str], r1_start: int, r2_sta
     return word
 
 
-def _without_suffix(word: str, r2_start: int) -> str:
+def _without_step_4_suffix(word: str, r2_start: int) -> str:
     for ending in _STEP_4_SUFFIXES:
         if word.endswith(ending):
             start = len(word) - len(ending)
@@ -166,7 +166,7 @@ def _without_suffix(word: str, r2_start: int) -> str:
     return word
 
 
-def _without_last_letter(word: str, r1_start: int, r2_start: int) -> str:
+def _without_final_e_or_l(word: str, r1_start: int, r2_start: int) -> str:
     end = len(word) - 1
     if word.endswith("e") and (
         end >= r2_start or (end >= r1_start and not _SHORT_SYLLABLE.search(word[:-1]))

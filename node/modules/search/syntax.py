@@ -24,7 +24,7 @@ from .query_nodes import (
     UnionNode,
     WeightedClause,
 )
-from .schema import reject_option
+from .schema import raise_unsupported_option
 from .text_queries import EmptyStringQuery, PhraseQuery, ProximityQuery, TagQuery, WordQuery
 from .tokenizing import decode_lossless, encode_lossless, match_word_at, tokenize, unescape
 from .vector_queries import VectorQuery
@@ -38,13 +38,13 @@ _FUZZY: Final = re.compile(r"(%{1,3})(\$?(?:\\.|\w)+)\1")
 _WILDCARD: Final = re.compile(r"w'((?:\\.|[^'\\])*+)'", re.DOTALL)
 _ISMISSING_CLAUSE: Final = re.compile(r"ismissing\s*\(\s*@((?:\\.|[^\s()\\])+)\s*\)", re.IGNORECASE)
 _PARAMETER: Final = re.compile(r"\$(\w+)")
-_ATTRIBUTES: Final = re.compile(r"\s*=>\s*\{([^}]*)\}")
+_QUERY_ATTRIBUTES_PATTERN: Final = re.compile(r"\s*=>\s*\{([^}]*)\}")
 _KNN_CLAUSE: Final = re.compile(r"\s*=>\s*\[\s*KNN\s([^\]]*)\]", re.IGNORECASE)
 _QUOTED: Final = re.compile(r'"((?:\\.|[^"\\])*+)"', re.DOTALL)
 _RANGE: Final = re.compile(r"\[([^\]]*)\]")
-_TAGS: Final = re.compile(r'\{((?:\\.|"(?:\\.|[^"\\])*+"|[^}\\"])*)\}', re.DOTALL)
+_TAG_LIST_PATTERN: Final = re.compile(r'\{((?:\\.|"(?:\\.|[^"\\])*+"|[^}\\"])*)\}', re.DOTALL)
 _TAG: Final = re.compile(r'(?:\\.|"(?:\\.|[^"\\])*+"|[^|\\"])+', re.DOTALL)
-_ERROR_CONTEXT_TOKEN: Final = re.compile(r"[^\s(){}\[\]|]+|.", re.DOTALL)
+_TOKEN_NEAR_ERROR_PATTERN: Final = re.compile(r"[^\s(){}\[\]|]+|.", re.DOTALL)
 #: The nesting limit for parentheses and operators, safely below Python's recursion limit.
 _DEPTH_MAX: Final = 100
 #: KNN options that only tune the speed of approximate indexes.
@@ -79,7 +79,7 @@ class QueryParser:
 
     def _fail(self) -> NoReturn:
         position = self._position if self._position < len(self._text) else self._last_token_start
-        found = _ERROR_CONTEXT_TOKEN.match(self._text, position)
+        found = _TOKEN_NEAR_ERROR_PATTERN.match(self._text, position)
         near = found[0] if found else ""
         raise Error(f"Syntax error at offset {position} near {near}", "")
 
@@ -104,7 +104,7 @@ class QueryParser:
             raise Error(f"No such parameter `{name}`", "")
         return self._parameters[name]
 
-    def _resolve_value(self, token: str) -> bytes:
+    def _resolve_literal_or_parameter(self, token: str) -> bytes:
         """Return a literal word, or the value of the `$parameter` that it names."""
         if token.startswith("$"):
             return self._lookup_parameter(token[1:])
@@ -149,7 +149,10 @@ class QueryParser:
                 return None
             return Negation(inner) if character == "-" else OptionalClause(inner)
         node = self._parse_atom(fields, character)
-        while node is not None and (attributes := self._consume_pattern(_ATTRIBUTES)) is not None:
+        while (
+            node is not None
+            and (attributes := self._consume_pattern(_QUERY_ATTRIBUTES_PATTERN)) is not None
+        ):
             node = self._with_attributes(node, attributes[1])
         self._depth -= 1
         return node
@@ -170,17 +173,20 @@ class QueryParser:
             if quoted is None:
                 self._fail()
             if not quoted[1]:
-                return EmptyStringQuery("", fields, is_exact=True)
+                return EmptyStringQuery("", fields, is_stemming_disabled=True)
             words = self._tokenize_without_stop_words(encode_lossless(quoted[1]))
             if len(words) == 1:
-                return WordQuery(words[0], fields, is_exact=True)
+                return WordQuery(words[0], fields, is_stemming_disabled=True)
             return PhraseQuery(words, fields) if words else None
         if (fuzzy := self._consume_pattern(_FUZZY)) is not None:
-            text = unescape(decode_lossless(self._resolve_value(fuzzy[2]))).lower()
+            text = unescape(decode_lossless(self._resolve_literal_or_parameter(fuzzy[2]))).lower()
             return WordQuery(Pattern("FUZZY", text, max_edits=len(fuzzy[1])), fields)
         if (wildcard := self._consume_pattern(_WILDCARD)) is not None:
             return WordQuery(
-                Pattern("WILDCARD", decode_lossless(self._resolve_value(wildcard[1])).lower()),
+                Pattern(
+                    "WILDCARD",
+                    decode_lossless(self._resolve_literal_or_parameter(wildcard[1])).lower(),
+                ),
                 fields,
             )
         if (missing := self._consume_pattern(_ISMISSING_CLAUSE)) is not None:
@@ -224,7 +230,7 @@ class QueryParser:
         self._consume_pattern(_SPACE)
         character = self._text[self._position : self._position + 1]
         if character == "{":
-            tags = self._consume_pattern(_TAGS)
+            tags = self._consume_pattern(_TAG_LIST_PATTERN)
             if tags is None:
                 self._fail()
             return _union_or_single([TagQuery(name, self._parse_tags(tags[1])) for name in names])
@@ -235,7 +241,7 @@ class QueryParser:
             return _union_or_single([self._parse_range(name, bounds[1]) for name in names])
         if self._text.startswith("''", self._position):
             self._position += 2
-            return EmptyStringQuery("", names, is_exact=True)
+            return EmptyStringQuery("", names, is_stemming_disabled=True)
         if not (character := self._skip_separators()):
             self._fail()
         return self._parse_clause(names, character)
@@ -248,7 +254,11 @@ class QueryParser:
                 tags.append(decode_lossless(self._lookup_parameter(tag[1:])))
                 continue
             if (wildcard := _WILDCARD.fullmatch(tag)) is not None:
-                tags.append(Pattern("WILDCARD", decode_lossless(self._resolve_value(wildcard[1]))))
+                tags.append(
+                    Pattern(
+                        "WILDCARD", decode_lossless(self._resolve_literal_or_parameter(wildcard[1]))
+                    )
+                )
                 continue
             is_suffix = tag.startswith("*") and len(tag) > 1
             is_prefix = tag.endswith("*") and not tag.endswith("\\*") and len(tag) > 1
@@ -265,12 +275,14 @@ class QueryParser:
         if tokens and tokens[0].upper() == "VECTOR_RANGE":
             if len(tokens) != 3:
                 self._fail()
-            radius = parse_float(self._resolve_value(tokens[1]))
+            radius = parse_float(self._resolve_literal_or_parameter(tokens[1]))
             if radius is None or radius < 0:
                 raise Error("Error parsing vector similarity query: invalid radius", "")
-            return VectorQuery(name, self._resolve_value(tokens[2]), tokens[2], radius=radius)
+            return VectorQuery(
+                name, self._resolve_literal_or_parameter(tokens[2]), tokens[2], radius=radius
+            )
         if len(tokens) == 4:
-            return parse_geo_radius(name, [*map(self._resolve_value, tokens)])
+            return parse_geo_radius(name, [*map(self._resolve_literal_or_parameter, tokens)])
         if not 1 <= len(tokens) <= 2:
             self._fail()
         (low, is_low_exclusive), (high, is_high_exclusive) = (
@@ -295,7 +307,7 @@ class QueryParser:
 
     def _parse_bound(self, token: str) -> tuple[float, bool]:
         is_excluded = token.startswith("(")
-        number = parse_float(self._resolve_value(token[is_excluded:]))
+        number = parse_float(self._resolve_literal_or_parameter(token[is_excluded:]))
         if number is None:
             self._fail()
         return number, is_excluded
@@ -305,14 +317,14 @@ class QueryParser:
     def _with_attributes(self, node: QueryNode, text: str) -> QueryNode:
         attributes = _parse_attributes(text)
         if "slop" in attributes or "inorder" in attributes:
-            slop = parse_integer(self._resolve_value(attributes.pop("slop", "-1")))
-            order = self._resolve_value(attributes.pop("inorder", "false")).lower()
+            slop = parse_integer(self._resolve_literal_or_parameter(attributes.pop("slop", "-1")))
+            order = self._resolve_literal_or_parameter(attributes.pop("inorder", "false")).lower()
             if slop is None or order not in (b"true", b"false"):
                 self._fail()
             node = with_slop(node, None if slop < 0 else slop, is_in_order=order == b"true")
         for name, value in attributes.items():
             if name == "weight":
-                weight = parse_float(self._resolve_value(value))
+                weight = parse_float(self._resolve_literal_or_parameter(value))
                 if weight is None:
                     self._fail()
                 if isinstance(node, WeightedClause):
@@ -320,9 +332,9 @@ class QueryParser:
                     node = node.child
                 node = WeightedClause(node, weight)
             elif name == "yield_distance_as" and isinstance(node, VectorQuery):
-                node.distance_alias = self._resolve_value(value)
+                node.distance_alias = self._resolve_literal_or_parameter(value)
             elif name.upper() not in _KNN_TUNING_OPTIONS:
-                reject_option(f"${name} of queries".encode())
+                raise_unsupported_option(f"${name} of queries".encode())
         return node
 
     def _parse_optional_knn(self, prefilter: QueryNode) -> VectorQuery | None:
@@ -332,7 +344,7 @@ class QueryParser:
         tokens = found[1].split()
         if len(tokens) < 3 or not tokens[1].startswith("@"):
             self._fail()
-        count = parse_integer(self._resolve_value(tokens[0]))
+        count = parse_integer(self._resolve_literal_or_parameter(tokens[0]))
         if count is None or count < 0:
             raise Error("Error parsing vector similarity query: invalid K", "")
         name = _unescape_field_name(tokens[1][1:])
@@ -340,20 +352,20 @@ class QueryParser:
         options = tokens[3:]
         for option, value in zip(options[::2], options[1::2], strict=False):
             if option.upper() == "AS":
-                distance_alias = self._resolve_value(value)
+                distance_alias = self._resolve_literal_or_parameter(value)
             elif option.upper() not in _KNN_TUNING_OPTIONS:
-                reject_option(option.encode())
+                raise_unsupported_option(option.encode())
         if len(options) % 2:
             self._fail()
-        attributes = self._consume_pattern(_ATTRIBUTES)
+        attributes = self._consume_pattern(_QUERY_ATTRIBUTES_PATTERN)
         for option, value in _parse_attributes("" if attributes is None else attributes[1]).items():
             if option == "yield_distance_as":
-                distance_alias = self._resolve_value(value)
+                distance_alias = self._resolve_literal_or_parameter(value)
             elif option.upper() not in _KNN_TUNING_OPTIONS:
-                reject_option(f"${option} of queries".encode())
+                raise_unsupported_option(f"${option} of queries".encode())
         return VectorQuery(
             name,
-            self._resolve_value(tokens[2]),
+            self._resolve_literal_or_parameter(tokens[2]),
             tokens[2],
             distance_alias,
             count,
@@ -380,12 +392,14 @@ def with_slop(node: QueryNode, slop: int | None, *, is_in_order: bool) -> QueryN
     if isinstance(node, VectorQuery):
         node.prefilter = with_slop(node.prefilter, slop, is_in_order=is_in_order)
     elif isinstance(node, UnionNode):
-        return UnionNode([with_slop(part, slop, is_in_order=is_in_order) for part in node.parts])
+        return UnionNode(
+            [with_slop(part, slop, is_in_order=is_in_order) for part in node.child_nodes]
+        )
     if not isinstance(node, Intersection) or (slop is None and not is_in_order):
         return node
-    words = [part for part in node.parts if isinstance(part, WordQuery)]
-    others = [part for part in node.parts if not isinstance(part, WordQuery)]
-    if any(map(_has_words, others)):
+    words = [part for part in node.child_nodes if isinstance(part, WordQuery)]
+    others = [part for part in node.child_nodes if not isinstance(part, WordQuery)]
+    if any(map(_requires_text_terms, others)):
         raise Error("SLOP and INORDER are not supported by Clustrio for groups of words")
     proximity = ProximityQuery(words, slop, is_in_order) if len(words) > 1 else None
     return (
@@ -393,11 +407,11 @@ def with_slop(node: QueryNode, slop: int | None, *, is_in_order: bool) -> QueryN
     )
 
 
-def _has_words(node: QueryNode) -> bool:
+def _requires_text_terms(node: QueryNode) -> bool:
     """Return whether a node requires matching documents to contain any words."""
     if isinstance(node, Negation | OptionalClause):
         return False
-    return isinstance(node, WordQuery) or any(map(_has_words, node.children))
+    return isinstance(node, WordQuery) or any(map(_requires_text_terms, node.children))
 
 
 def _unescape_field_name(text: str) -> bytes:

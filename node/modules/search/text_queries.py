@@ -7,16 +7,16 @@ from attrs import define, field
 
 from ....extension import Error, budget
 from .columns import TagColumn, TextColumn
-from .pacing import Suspendable, charge_for_entries, filter_in_batches, run_in_batches
+from .pacing import Suspendable, charge_for_result_entries, filter_in_batches, run_in_batches
 from .patterns import Pattern
 from .query_nodes import (
-    ELEMENTS_PER_STEP,
     NO_DOCUMENTS,
+    SET_ELEMENTS_PER_BUDGET_STEP,
     CandidateCheckingNode,
     QueryNode,
     Scores,
     SearchContext,
-    format_block,
+    format_explain_block,
     intersect_sets,
     union_sets,
 )
@@ -31,40 +31,46 @@ def _format_field_prefix(fields: Sequence[bytes] | None) -> str:
 class WordQuery(QueryNode):
     """A word or a word pattern."""
 
-    kind = "TEXT"
+    profile_type_name = "TEXT"
     text: str | Pattern
     fields: Sequence[bytes] | None
     #: Whether stemming is disabled for this word, as for a quoted word.
-    is_exact: bool = False
+    is_stemming_disabled: bool = False
     #: Groups of (column, word): the word itself, and the words that share its stem. Every group
     #: adds to the score, so exact matches rank first.
-    _expansion_groups: Sequence[Sequence[tuple[TextColumn, str]]] = field(default=(), init=False)
+    _stem_expansion_groups: Sequence[Sequence[tuple[TextColumn, str]]] = field(
+        default=(), init=False
+    )
     #: The number of documents for each group.
-    _group_doc_counts: Sequence[int] = field(default=(), init=False)
+    _doc_count_by_expansion_group: Sequence[int] = field(default=(), init=False)
 
     def _uses_stemming(self, search: SearchContext) -> bool:
-        columns = search.texts(self.fields)
+        columns = search.text_columns(self.fields)
         return (
-            search.has_stems and not self.is_exact and any(each.field.has_stems for each in columns)
+            search.uses_stemming
+            and not self.is_stemming_disabled
+            and any(each.field.uses_stemming for each in columns)
         )
 
-    def prepare(self, search: SearchContext) -> Suspendable[None]:
-        self._expansion_groups = yield from self._expand(search)
-        for group in self._expansion_groups:
+    def precompute_matches(self, search: SearchContext) -> Suspendable[None]:
+        self._stem_expansion_groups = yield from self._expand_stems_or_pattern(search)
+        for group in self._stem_expansion_groups:
             for column, word in group:
-                yield from column.count(word)
+                yield from column.precount_term_frequencies(word)
             yield from run_in_batches(
                 group, lambda batch: [each.term_frequencies(w) for each, w in batch]
             )
 
-    def _expand(self, search: SearchContext) -> Suspendable[list[list[tuple[TextColumn, str]]]]:
-        columns, text = search.texts(self.fields), self.text
+    def _expand_stems_or_pattern(
+        self, search: SearchContext
+    ) -> Suspendable[list[list[tuple[TextColumn, str]]]]:
+        columns, text = search.text_columns(self.fields), self.text
         if isinstance(text, Pattern):
             matching: list[tuple[TextColumn, str]] = []
             for column in columns:
-                budget().spend(len(column.postings) / ELEMENTS_PER_STEP)
+                budget().spend(len(column.postings) / SET_ELEMENTS_PER_BUDGET_STEP)
                 words = yield from filter_in_batches([*column.postings], text.matches)
-                charge_for_entries(len(words))
+                charge_for_result_entries(len(words))
                 matching += [(column, word) for word in words]
             return [matching]
         groups = [[(column, text) for column in columns]]
@@ -79,23 +85,25 @@ class WordQuery(QueryNode):
         return groups
 
     @property
-    def words(self) -> Set[str]:
+    def expanded_words(self) -> Set[str]:
         """All words that this node expands to."""
-        return {word for group in self._expansion_groups for _, word in group}
+        return {word for group in self._stem_expansion_groups for _, word in group}
 
     def match(self, search: SearchContext) -> Set[int]:
         found = [
             union_sets(
                 [counts.keys() for each, word in group if (counts := each.term_frequencies(word))]
             )
-            for group in self._expansion_groups
+            for group in self._stem_expansion_groups
         ]
-        self._group_doc_counts = [*map(len, found)]
+        self._doc_count_by_expansion_group = [*map(len, found)]
         return union_sets([*filter(None, found)])
 
-    def rank(self, search: SearchContext, doc_ids: Set[int]) -> Scores:
+    def score_documents(self, search: SearchContext, doc_ids: Set[int]) -> Scores:
         alternatives: list[Scores] = []
-        for group, size in zip(self._expansion_groups, self._group_doc_counts, strict=True):
+        for group, size in zip(
+            self._stem_expansion_groups, self._doc_count_by_expansion_group, strict=True
+        ):
             counts: dict[int, float] = {}
             for column, word in group:
                 posting, weight = column.term_frequencies(word), column.field.weight
@@ -114,33 +122,39 @@ class WordQuery(QueryNode):
             return [start + (str(text) or '""')]
         stem = stem_of(text)
         words = [text, f"+{stem}(expanded)", *([f"{stem}(expanded)"] if stem != text else [])]
-        return format_block(f"{start}UNION {{", (start + word for word in words))
+        return format_explain_block(f"{start}UNION {{", (start + word for word in words))
 
 
 @define(eq=False)
 class ProximityQuery(CandidateCheckingNode):
     """Words with at most `slop` other words between them: `(red apple)=>{$slop: 1}`."""
 
-    kind = "INTERSECT"
-    parts: Sequence[WordQuery]
+    profile_type_name = "INTERSECT"
+    word_queries: Sequence[WordQuery]
     #: None means unlimited.
     slop: int | None
     is_in_order: bool
 
     @property
     def children(self) -> Sequence[QueryNode]:
-        return self.parts
+        return self.word_queries
 
     def candidates(self, search: SearchContext) -> Set[int]:
-        return intersect_sets(part.match(search) for part in self.parts)
+        return intersect_sets(part.match(search) for part in self.word_queries)
 
-    def _word_lists(self, search: SearchContext, doc_id: int) -> Iterable[list[str]]:
+    def _document_word_sequences(self, search: SearchContext, doc_id: int) -> Iterable[list[str]]:
         """Return a document's words as lists. Proximity only applies within a list."""
-        return [[word for words in _words_by_field(search, doc_id, self.parts) for word in words]]
+        return [
+            [
+                word
+                for words in _word_sequences_per_field(search, doc_id, self.word_queries)
+                for word in words
+            ]
+        ]
 
     def is_match(self, search: SearchContext, doc_id: int) -> bool:
-        expansions = [part.words for part in self.parts]
-        for words in self._word_lists(search, doc_id):
+        expansions = [part.expanded_words for part in self.word_queries]
+        for words in self._document_word_sequences(search, doc_id):
             positions = [[n for n, word in enumerate(words) if word in each] for each in expansions]
             if any(
                 self._is_within_slop(first, positions) for first in self._start_positions(positions)
@@ -171,33 +185,33 @@ class ProximityQuery(CandidateCheckingNode):
         return [*super().explain(search)[:-1], f"}} => {{{slop} $inorder: {order}; }}"]
 
 
-def _words_by_field(
+def _word_sequences_per_field(
     search: SearchContext, doc_id: int, parts: Sequence[WordQuery]
 ) -> Iterable[list[str]]:
     """Yield the indexed words of each of a document's strings in these nodes' fields."""
     document, stop_words = search.load_document(doc_id), search.index.schema.stop_words
-    searched_columns = {column for part in parts for column in search.texts(part.fields)}
+    searched_columns = {column for part in parts for column in search.text_columns(part.fields)}
     for name, column in search.index.columns.items():
         if column in searched_columns:
-            for text in search.index.field_strings(name, document):
+            for text in search.index.text_field_strings(name, document):
                 yield [word for word in tokenize(text) if word not in stop_words]
 
 
 class PhraseQuery(ProximityQuery):
     """An exact phrase: `"several words"`."""
 
-    kind = "EXACT"
+    profile_type_name = "EXACT"
 
     def __init__(self, words: Sequence[str], fields: Sequence[bytes] | None) -> None:
-        parts = [WordQuery(word, fields, is_exact=True) for word in words]
+        parts = [WordQuery(word, fields, is_stemming_disabled=True) for word in words]
         super().__init__(parts, slop=0, is_in_order=True)
 
-    def _word_lists(self, search: SearchContext, doc_id: int) -> Iterable[list[str]]:
-        return _words_by_field(search, doc_id, self.parts)
+    def _document_word_sequences(self, search: SearchContext, doc_id: int) -> Iterable[list[str]]:
+        return _word_sequences_per_field(search, doc_id, self.word_queries)
 
     def explain(self, search: SearchContext) -> list[str]:
         return self._explain_children(
-            f"{_format_field_prefix(self.parts[0].fields)}EXACT {{", search
+            f"{_format_field_prefix(self.word_queries[0].fields)}EXACT {{", search
         )
 
 
@@ -205,7 +219,7 @@ class EmptyStringQuery(WordQuery):
     """A match for the empty string: `@field:""`."""
 
     def match(self, search: SearchContext) -> Set[int]:
-        if not any(each.field.indexes_empty for each in search.texts(self.fields)):
+        if not any(each.field.indexes_empty for each in search.text_columns(self.fields)):
             raise Error(
                 "Use `INDEXEMPTY` in field creation in order to query for empty strings", ""
             )
@@ -216,13 +230,13 @@ class EmptyStringQuery(WordQuery):
 class TagQuery(QueryNode):
     """A tag filter: `@field:{one|another*}`."""
 
-    kind = "TAG"
-    name: bytes
+    profile_type_name = "TAG"
+    field_name: bytes
     tags: Sequence[str | Pattern]
     _matching_tags: list[str] = field(factory=list, init=False)
 
-    def prepare(self, search: SearchContext) -> Suspendable[None]:
-        column = search.index.column_of(self.name)
+    def precompute_matches(self, search: SearchContext) -> Suspendable[None]:
+        column = search.index.column_of(self.field_name)
         if not isinstance(column, TagColumn):
             return
         for tag in self.tags:
@@ -230,17 +244,18 @@ class TagQuery(QueryNode):
                 self._matching_tags.append(column.normalize_tag(tag))
             else:
                 pattern = Pattern(tag.kind, column.normalize_tag(tag.text))
-                budget().spend(len(column.postings) / ELEMENTS_PER_STEP)
+                budget().spend(len(column.postings) / SET_ELEMENTS_PER_BUDGET_STEP)
                 matching = yield from filter_in_batches([*column.postings], pattern.matches)
-                charge_for_entries(len(matching))
+                charge_for_result_entries(len(matching))
                 self._matching_tags += matching
 
     def match(self, search: SearchContext) -> Set[int]:
-        column = search.index.column_of(self.name)
+        column = search.index.column_of(self.field_name)
         postings: Mapping[str, Set[int]] = column.postings if isinstance(column, TagColumn) else {}
         return union_sets([postings.get(tag, NO_DOCUMENTS) for tag in self._matching_tags])
 
     def explain(self, search: SearchContext) -> list[str]:
-        return format_block(
-            f"TAG:@{decode_for_display(self.name)} {{", (str(tag) or '""' for tag in self.tags)
+        return format_explain_block(
+            f"TAG:@{decode_for_display(self.field_name)} {{",
+            (str(tag) or '""' for tag in self.tags),
         )

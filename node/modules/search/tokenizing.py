@@ -12,7 +12,7 @@ _SEPARATORS_TO_SPACES: Final = bytes.maketrans(_SEPARATORS.encode(), b" " * len(
 _WORD: Final = re.compile(rf"(?:\\.|[^{re.escape(_SEPARATORS)}])++", re.DOTALL)
 #: Searching bytes for an int is several times faster than for a one-byte string.
 _BACKSLASH: Final = ord("\\")
-_ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
+_BACKSLASH_ESCAPE_PATTERN: Final = re.compile(r"\\(.)", re.DOTALL)
 
 #: The default stop words, which are omitted from documents and queries.
 STOP_WORDS: Final = frozenset(
@@ -24,7 +24,7 @@ STOP_WORDS: Final = frozenset(
 )
 
 #: Integers below this are formatted with all their digits.
-_INTEGER_FORMAT_MAX: Final = 2.0**63
+_FULL_DIGITS_INTEGER_MAX: Final = 2.0**63
 
 #: Longer words aren't English, and would bloat the stem cache.
 _STEMMED_WORD_LENGTH_MAX: Final = 64
@@ -53,7 +53,7 @@ def decode_for_display(data: bytes) -> str:
 
 def unescape(text: str) -> str:
     """Remove backslash escapes from a string."""
-    return _ESCAPED.sub(r"\1", text) if "\\" in text else text
+    return _BACKSLASH_ESCAPE_PATTERN.sub(r"\1", text) if "\\" in text else text
 
 
 def tokenize(text: bytes) -> list[str]:
@@ -71,5 +71,5 @@ def match_word_at(text: str, position: int) -> re.Match[str] | None:
 
 def format_number(number: float) -> bytes:
     """Format a computed number as RediSearch does."""
-    is_integer = abs(number) < _INTEGER_FORMAT_MAX and number == int(number)
+    is_integer = abs(number) < _FULL_DIGITS_INTEGER_MAX and number == int(number)
     return b"%d" % number if is_integer else b"%.12g" % number

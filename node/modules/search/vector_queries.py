@@ -9,13 +9,13 @@ from typing import Final
 from attrs import define, field
 
 from ....extension import Error
-from .pacing import Suspendable, charge_for_entries
+from .pacing import Suspendable, charge_for_result_entries
 from .query_nodes import MatchAll, QueryNode, SearchContext
 from .tokenizing import decode_for_display
 from .vectors import VectorColumn
 
 #: The number of nearest documents that can disappear before the search has to be repeated.
-_SPARE: Final = 32
+_EXTRA_NEIGHBOR_COUNT: Final = 32
 
 
 def get_vector_column(search: SearchContext, name: bytes) -> VectorColumn:
@@ -34,21 +34,21 @@ class VectorQuery(QueryNode):
     $vector]`.
     """
 
-    kind = "VECTOR"
-    name: bytes
+    profile_type_name = "VECTOR"
+    field_name: bytes
     vector: bytes
     #: The names that the query uses for the vector and the distance.
     vector_parameter_name: str
     distance_alias: bytes = b""
-    count: int | None = None
+    knn_k: int | None = None
     radius: float = inf
     #: The pre-filter that selects the candidates.
     prefilter: QueryNode = field(factory=MatchAll)
     #: The query vector in the column's storage format.
-    _query_vector: bytes = field(default=b"", init=False)
+    _encoded_query_vector: bytes = field(default=b"", init=False)
     #: The nearest documents and their distances, among those numbered up to
     #: `_last_searched_doc_id`.
-    _known: dict[int, float] = field(factory=dict, init=False)
+    _nearest_distance_by_doc: dict[int, float] = field(factory=dict, init=False)
     _last_searched_doc_id: int = field(default=0, init=False)
     #: The cached matches of `prefilter`, and the index version they belong to.
     _cached_prefilter_matches: tuple[Set[int], int] = field(default=(frozenset(), -1), init=False)
@@ -57,18 +57,22 @@ class VectorQuery(QueryNode):
     def children(self) -> Sequence[QueryNode]:
         return (self.prefilter,)
 
-    def prepare(self, search: SearchContext) -> Suspendable[None]:
-        yield from self.prefilter.prepare(search)
+    def precompute_matches(self, search: SearchContext) -> Suspendable[None]:
+        yield from self.prefilter.precompute_matches(search)
         allowed = self._match_prefilter(search)
         has_all = len(allowed) == len(search.all_doc_ids)
         self._last_searched_doc_id = last_doc_id = search.index.last_doc_id
-        column = get_vector_column(search, self.name)
-        self._query_vector = column.parse_query_vector(self.vector)
-        count = None if self.count is None else self.count + _SPARE
-        self._known = yield from column.nearest(
-            self._query_vector, None if has_all else allowed, last_doc_id, count, self.radius
+        column = get_vector_column(search, self.field_name)
+        self._encoded_query_vector = column.parse_query_vector(self.vector)
+        count = None if self.knn_k is None else self.knn_k + _EXTRA_NEIGHBOR_COUNT
+        self._nearest_distance_by_doc = yield from column.find_nearest_suspendable(
+            self._encoded_query_vector,
+            None if has_all else allowed,
+            last_doc_id,
+            count,
+            self.radius,
         )
-        charge_for_entries(len(self._known))
+        charge_for_result_entries(len(self._nearest_distance_by_doc))
 
     def _match_prefilter(self, search: SearchContext) -> Set[int]:
         if self._cached_prefilter_matches[1] != search.index.version:
@@ -76,7 +80,11 @@ class VectorQuery(QueryNode):
         return self._cached_prefilter_matches[0]
 
     def match(self, search: SearchContext) -> Set[int]:
-        allowed, distances, count = self._match_prefilter(search), self._known, self.count
+        allowed, distances, count = (
+            self._match_prefilter(search),
+            self._nearest_distance_by_doc,
+            self.knn_k,
+        )
         live_ids = (
             distances.keys() & allowed
             if count is None
@@ -87,30 +95,32 @@ class VectorQuery(QueryNode):
         )
         if count is not None and len(live_ids) < count:
             live_ids = search.filter_live_documents(distances)
-            if len(distances) - len(live_ids) > _SPARE:
+            if len(distances) - len(live_ids) > _EXTRA_NEIGHBOR_COUNT:
                 unsearched_ids = allowed
         found = {doc_id: distances[doc_id] for doc_id in live_ids}
         if unsearched_ids := search.filter_live_documents(
             filter(allowed.__contains__, unsearched_ids)
         ):
-            column = get_vector_column(search, self.name)
+            column = get_vector_column(search, self.field_name)
             found.update(
-                column.find_nearest_blocking(self._query_vector, unsearched_ids, count, self.radius)
+                column.find_nearest_blocking(
+                    self._encoded_query_vector, unsearched_ids, count, self.radius
+                )
             )
         if count is not None and (unsearched_ids or len(found) > count):
             found = dict(sorted(found.items(), key=itemgetter(1, 0))[:count])
         if self.distance_alias:
-            search.distances[self.distance_alias] = found
+            search.vector_distances_by_alias[self.distance_alias] = found
         return found.keys()
 
     def explain(self, search: SearchContext) -> list[str]:
-        if self.count is None:
+        if self.knn_k is None:
             description = f"Vectors that are within {self.radius:g} distance radius from"
         else:
-            description = f"K={self.count} nearest vectors to"
+            description = f"K={self.knn_k} nearest vectors to"
         description += (
             f" `{self.vector_parameter_name}` in vector index "
-            f"associated with field @{decode_for_display(self.name)}"
+            f"associated with field @{decode_for_display(self.field_name)}"
         )
         if self.distance_alias:
             description += f", yields distance as `{decode_for_display(self.distance_alias)}`"

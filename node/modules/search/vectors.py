@@ -22,7 +22,7 @@ _DOCUMENT_OVERHEAD_BYTES: Final = 75
 def load_vector_backend() -> None:
     """Load the vector backend, which may take 0.25 s at first. Raise Error if unavailable."""
     try:
-        Vectors.prepare()
+        Vectors.import_numpy()
     except ImportError:
         raise Error(
             "without the compiled core, fields of vectors need numpy: "
@@ -34,37 +34,39 @@ class VectorColumn:
     """The index of a VECTOR field."""
 
     def __init__(self, field: Field) -> None:
-        assert field.vector is not None
+        assert field.vector_parameters is not None
         load_vector_backend()
-        self.field, self.parameters = field, field.vector
-        self._type_code = self.parameters.kind
+        self.field, self.parameters = field, field.vector_parameters
+        self._element_type_code = self.parameters.element_type_code
         self.clear()
 
     def clear(self) -> None:
         self._rows = Vectors(
-            self.parameters.dimensions, self.parameters.metric, is_wide=self._type_code == b"d"
+            self.parameters.dimensions,
+            self.parameters.metric,
+            is_wide=self._element_type_code == b"d",
         )
         #: The row of each document.
         self._row_by_doc_id: dict[int, int] = {}
 
     @property
-    def documents(self) -> Set[int]:
+    def doc_ids(self) -> Set[int]:
         return self._row_by_doc_id.keys()
 
     def estimate_bytes(self) -> int:
         # Free rows aren't counted: they get reused, and eviction couldn't release them.
         return (self._rows.row_bytes + _DOCUMENT_OVERHEAD_BYTES) * len(self._row_by_doc_id)
 
-    def parse(self, value: bytes) -> bytes:
-        return self._rows.vector_of(value, self._type_code)
+    def parse_hash_value(self, value: bytes) -> bytes:
+        return self._rows.parse_vector(value, self._element_type_code)
 
     def parse_json(self, values: Sequence[Any]) -> bytes:
         if len(values) != 1 or type(values[0]) is not list:
             raise ValueError("the value is not a vector")
         if not {*map(type, values[0])} <= {int, float}:
             raise ValueError("the value is not a vector")
-        type_code = "d" if self._type_code == b"d" else "f"
-        return self._rows.vector_of(array(type_code, values[0]).tobytes(), type_code.encode())
+        type_code = "d" if self._element_type_code == b"d" else "f"
+        return self._rows.parse_vector(array(type_code, values[0]).tobytes(), type_code.encode())
 
     def add(self, documents: Mapping[int, bytes]) -> None:
         row_indexes = map(self._rows.add, documents, documents.values())
@@ -84,7 +86,7 @@ class VectorColumn:
                 f"not match index's expected size ({self.parameters.size_bytes}).",
                 "",
             )
-        return self.parse(blob)
+        return self.parse_hash_value(blob)
 
     def _packed_row_indexes(self, doc_ids: Iterable[int]) -> bytes:
         row_indexes = self._row_by_doc_id
@@ -100,7 +102,7 @@ class VectorColumn:
             query, self._packed_row_indexes(candidates), max(candidates), count, radius
         )
 
-    def nearest(
+    def find_nearest_suspendable(
         self,
         query: bytes,
         candidates: Collection[int] | None,

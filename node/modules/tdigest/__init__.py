@@ -15,7 +15,7 @@ from ....extension import (
     parse_integer,
     wrong_arity,
 )
-from .digest import CENTROID_BYTES, TDigest, check_weight
+from .digest import CENTROID_BYTES, TDigest, check_total_weight_fits
 from .digest import tdigest_error as _error
 
 #: The overhead that Redis reports for a digest, excluding its centroids.
@@ -83,7 +83,7 @@ def tdigest_add(key: Key[TDigest], *args: bytes) -> Status:
         numbers += _parse_floats([arg], "error parsing val parameter")
         if not isfinite(numbers[-1]):
             raise _error("val parameter needs to be a finite number")
-    check_weight(digest.size + len(numbers))
+    check_total_weight_fits(digest.observation_count + len(numbers))
     for number in numbers:
         digest.add(number)
     return OK
@@ -126,7 +126,7 @@ def tdigest_merge(key: Key[TDigest], number: bytes, *args: bytes) -> Status:
     budget().spend(2 * sum(len(each.means) for each in sources))
     if target is not None and not starts_empty:
         sources.insert(0, target)
-    check_weight(sum(each.size for each in sources))
+    check_total_weight_fits(sum(each.observation_count for each in sources))
     merged = TDigest(compression)
     for source in sources:
         merged.merge_from(source)
@@ -146,14 +146,14 @@ def _charge_for_estimates(digest: TDigest, count: int) -> None:
 def tdigest_min(key: Key[TDigest]) -> float:
     """Returns the lowest value of a t-digest."""
     digest = _require_digest(key)
-    return digest.least if digest.size else nan
+    return digest.least if digest.observation_count else nan
 
 
 @command("TDIGEST.MAX key", "readonly", complexity="O(1)")
 def tdigest_max(key: Key[TDigest]) -> float:
     """Returns the highest value of a t-digest."""
     digest = _require_digest(key)
-    return digest.max_value if digest.size else nan
+    return digest.max_value if digest.observation_count else nan
 
 
 @command("TDIGEST.QUANTILE key (quantile:double)...", "readonly", complexity="O(N), N centroids")
@@ -186,7 +186,7 @@ def tdigest_cdf(key: Key[TDigest], *args: bytes) -> list[float]:
 def _estimate_ranks(key: Key[TDigest], args: Sequence[bytes], *, is_reverse: bool) -> list[int]:
     digest = _require_digest(key)
     _charge_for_estimates(digest, len(args))
-    size, ranks = digest.size, []
+    size, ranks = digest.observation_count, []
     for value in _parse_floats(args, "error parsing value"):
         if not size:
             ranks.append(-2)
@@ -234,7 +234,7 @@ def _estimate_values_at_ranks(
             raise _error("rank needs to be non negative")
         ranks.append(number)
     _charge_for_estimates(digest, len(ranks))
-    size, found = digest.size, []
+    size, found = digest.observation_count, []
     for number in ranks:
         if not size:
             found.append(nan)
@@ -287,7 +287,7 @@ def tdigest_info(key: Key[TDigest]) -> dict[Status, int]:
         Status(b"Unmerged nodes"): len(digest.means) - digest.merged_count,
         Status(b"Merged weight"): digest.merged_weight,
         Status(b"Unmerged weight"): digest.unmerged_weight,
-        Status(b"Observations"): digest.size,
+        Status(b"Observations"): digest.observation_count,
         Status(b"Total compressions"): digest.compressions,
         Status(b"Memory usage"): _DIGEST_OVERHEAD_BYTES + CENTROID_BYTES * digest.capacity,
     }

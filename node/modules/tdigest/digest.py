@@ -18,20 +18,20 @@ from typing import Final
 from ....extension import Error, SavedParts, Value
 
 _DOUBLE_MAX: Final = 1.7976931348623157e308
-_OBJECT_BYTES: Final = 260
+_OBJECT_OVERHEAD_BYTES: Final = 260
 #: Snapshots store weights as doubles, which would round larger numbers.
 _WEIGHT_MAX: Final = 1 << 53
 CENTROID_BYTES: Final = 16
 _CAPACITY_MAX: Final = (1 << 31) - 1
 #: RESTORE can set the counter of compressions to this value, and a larger one couldn't be loaded.
-_COMPRESSIONS_MAX: Final = (1 << 63) - 1
+_COMPRESSION_COUNTER_MAX: Final = (1 << 63) - 1
 
 
 def tdigest_error(text: str) -> Error:
     return Error(f"T-Digest: {text}")
 
 
-def check_weight(total: int) -> None:
+def check_total_weight_fits(total: int) -> None:
     """Raise an error if a digest can't represent this many values."""
     if total > _WEIGHT_MAX:
         raise tdigest_error("overflow detected")
@@ -99,7 +99,7 @@ class TDigest(Value, name="TDIS-TYPE"):
         return 6 * int(self.compression) + 10
 
     @property
-    def size(self) -> int:
+    def observation_count(self) -> int:
         """The total number of observations."""
         return self.merged_weight + self.unmerged_weight
 
@@ -129,7 +129,7 @@ class TDigest(Value, name="TDIS-TYPE"):
         """Merge neighboring centroids while they represent a small fraction of all values."""
         if self.merged_count == len(self.means):
             return
-        total = self.size
+        total = self.observation_count
         order = sorted(range(len(self.means)), key=self.means.__getitem__)
         values = [
             (self.means[centroid_index], self.weights[centroid_index]) for centroid_index in order
@@ -145,7 +145,7 @@ class TDigest(Value, name="TDIS-TYPE"):
             len(means),
         )
         self.merged_weight, self.unmerged_weight = total, 0
-        self.compressions = min(self.compressions + 1, _COMPRESSIONS_MAX)
+        self.compressions = min(self.compressions + 1, _COMPRESSION_COUNTER_MAX)
 
     # --- estimates -------------------------------------------------------------------------------
 
@@ -252,7 +252,7 @@ class TDigest(Value, name="TDIS-TYPE"):
 
     def value_at_rank(self, rank: int) -> float:
         """Return the estimated value at a rank."""
-        fraction = rank / self.size
+        fraction = rank / self.observation_count
         self.compress()
         if len(self.means) > 1 and fraction * self.merged_weight < 1:
             return self.least
@@ -311,4 +311,4 @@ class TDigest(Value, name="TDIS-TYPE"):
         return self
 
     def estimate_bytes(self, samples: int) -> int:
-        return _OBJECT_BYTES + getsizeof(self.means) + getsizeof(self.weights)
+        return _OBJECT_OVERHEAD_BYTES + getsizeof(self.means) + getsizeof(self.weights)

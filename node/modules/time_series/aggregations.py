@@ -15,7 +15,7 @@ from ....extension import Error, budget
 
 TIMESTAMP_MAX: Final = (1 << 63) - 1
 #: Memory used per bucket until the reply is complete.
-_BUCKET_BYTES: Final = 100
+_REPLY_BYTES_PER_BUCKET: Final = 100
 
 
 def _average(values: Sequence[float]) -> float:
@@ -42,9 +42,9 @@ class SampleSlice(NamedTuple):
     times: Sequence[int]
     values: Sequence[float]
     #: The bounds of the slice. `last` is exclusive.
-    first: int
+    start_index: int
     stop_index: int
-    start: int
+    start_time: int
     end_time: int
 
     def _interpolate_at(self, time: int, index: int) -> float:
@@ -53,23 +53,24 @@ class SampleSlice(NamedTuple):
         low, high = self.values[index : index + 2]
         return low + (time - before) * (high - low) / (after - before)
 
-    def points(self) -> list[tuple[int, float]]:
+    def points_with_endpoints(self) -> list[tuple[int, float]]:
         """Return the samples, plus interpolated endpoints where there are samples beyond them."""
-        first, last = self.first, self.stop_index
+        first, last = self.start_index, self.stop_index
         points = [*zip(self.times[first:last], self.values[first:last], strict=True)]
         if first:
-            points.insert(0, (self.start, self._interpolate_at(self.start, first - 1)))
+            points.insert(0, (self.start_time, self._interpolate_at(self.start_time, first - 1)))
         if last < len(self.times):
             points.append((self.end_time, self._interpolate_at(self.end_time, last - 1)))
         return points
 
     def empty_bucket_average(self) -> float:
         """Return an empty bucket's time-weighted average, or NaN unless it has two neighbors."""
-        if not 0 < self.first < len(self.times):
+        if not 0 < self.start_index < len(self.times):
             return nan
-        index = self.first - 1
+        index = self.start_index - 1
         return (
-            self._interpolate_at(self.start, index) + self._interpolate_at(self.end_time, index)
+            self._interpolate_at(self.start_time, index)
+            + self._interpolate_at(self.end_time, index)
         ) / 2
 
 
@@ -81,7 +82,7 @@ def area_under_curve(points: Sequence[tuple[int, float]]) -> float:
 
 
 def _time_weighted_average(bucket: SampleSlice) -> float:
-    points = bucket.points()
+    points = bucket.points_with_endpoints()
     width = points[-1][0] - points[0][0]
     return area_under_curve(points) / width if width else bucket.values[bucket.stop_index - 1]
 
@@ -91,30 +92,30 @@ class Aggregation(NamedTuple):
 
     name: str
     #: The number that identifies it in snapshots.
-    number: int
-    of: Callable[[Sequence[float]], float]
+    snapshot_id: int
+    compute: Callable[[Sequence[float]], float]
     #: The value of an empty bucket.
-    empty: float = nan
+    empty_value: float = nan
     #: Whether it includes NaN values, and whether it includes all other values.
     includes_nan: bool = False
-    includes_numbers: bool = True
+    includes_non_nan: bool = True
 
     def bucket_value(self, bucket: SampleSlice) -> float:
         """Return the value of a non-empty bucket."""
         if self.name == "twa":
             return _time_weighted_average(bucket)
-        return float(self.of(bucket.values[bucket.first : bucket.stop_index]))
+        return float(self.compute(bucket.values[bucket.start_index : bucket.stop_index]))
 
     def empty_bucket_value(self, bucket: SampleSlice) -> float:
         """Return the value of an empty bucket."""
         if self.name == "twa":
             return bucket.empty_bucket_average()
-        if self.name == "last" and bucket.first:
-            return bucket.values[bucket.first - 1]
-        return self.empty
+        if self.name == "last" and bucket.start_index:
+            return bucket.values[bucket.start_index - 1]
+        return self.empty_value
 
     def includes_value(self, value: float) -> bool:
-        return self.includes_numbers if value == value else self.includes_nan
+        return self.includes_non_nan if value == value else self.includes_nan
 
 
 _AGGREGATIONS: Final = (
@@ -131,11 +132,11 @@ _AGGREGATIONS: Final = (
     Aggregation("var.p", 11, _variance),
     Aggregation("var.s", 12, _sample_variance),
     Aggregation("twa", 13, _average),
-    Aggregation("countnan", 14, len, 0.0, includes_nan=True, includes_numbers=False),
+    Aggregation("countnan", 14, len, 0.0, includes_nan=True, includes_non_nan=False),
     Aggregation("countall", 15, len, 0.0, includes_nan=True),
 )
 AGGREGATIONS_BY_NAME: Final = {each.name.encode(): each for each in _AGGREGATIONS}
-AGGREGATIONS_BY_ID: Final = {each.number: each for each in _AGGREGATIONS}
+AGGREGATIONS_BY_ID: Final = {each.snapshot_id: each for each in _AGGREGATIONS}
 
 
 def parse_aggregation(arg: bytes) -> Aggregation:
@@ -158,7 +159,9 @@ class BucketGrid(NamedTuple):
 
 
 class Samples(NamedTuple):
-    """Ascending timestamps, each with a value or a row of values (see `join_aggregations`)."""
+    """Ascending timestamps, each with a value or a row of values (see
+    `join_aggregation_columns`).
+    """
 
     times: "array[int]"
     values: "array[float]"
@@ -182,12 +185,14 @@ class Samples(NamedTuple):
         return Samples(self.times[:count], self.values[: count * self.values_per_timestamp])
 
 
-def join_aggregations(columns: Sequence[Samples], aggregations: Sequence[Aggregation]) -> Samples:
+def join_aggregation_columns(
+    columns: Sequence[Samples], aggregations: Sequence[Aggregation]
+) -> Samples:
     """Combine several aggregations into one row per bucket, filling in missing values."""
     tables = [dict(zip(*each, strict=True)) for each in columns]
     times = array("q", sorted({time for table in tables for time in table}))
     pairs = [*zip(tables, aggregations, strict=True)]
-    values = (table.get(time, each.empty) for time in times for table, each in pairs)
+    values = (table.get(time, each.empty_value) for time in times for table, each in pairs)
     return Samples(times, array("d", values))
 
 
@@ -216,7 +221,7 @@ def aggregate_into_buckets(
     last = grid.bucket_start(end if has_after else times[stop - 1])
     if with_empty:
         count = (last - bucket_start) // grid.duration + 1
-        budget().spend(2 * count, _BUCKET_BYTES * count)
+        budget().spend(2 * count, _REPLY_BYTES_PER_BUCKET * count)
     while bucket_start <= last:
         after = bucket_start + grid.duration
         next_index = bisect_left(times, after, index, stop)
@@ -247,6 +252,6 @@ def aggregate_across_series(group: Sequence[Samples], aggregation: Aggregation) 
     found = Samples(array("q", sorted(values_by_time)), array("d"))
     for time in found.times:
         included = [*filter(aggregation.includes_value, values_by_time[time])]
-        is_count = aggregation.of is len
-        found.values.append(float(aggregation.of(included)) if included or is_count else nan)
+        is_count = aggregation.compute is len
+        found.values.append(float(aggregation.compute(included)) if included or is_count else nan)
     return found

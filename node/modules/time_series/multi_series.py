@@ -33,10 +33,10 @@ from .reading import (
     RANGE_SYNTAX,
     encode_samples,
     encode_single_sample,
-    find,
     label_reply,
-    newest,
-    peek_series,
+    latest_sample,
+    query_samples,
+    series_at_other_key,
 )
 from .series import Series
 
@@ -78,7 +78,7 @@ class LabelIndex:
         candidates = [
             [self._keys_by_label.get((condition.label, value), ()) for value in condition.values]
             for condition in conditions
-            if condition.is_equal and condition.values
+            if condition.is_equality_filter and condition.values
         ]
         fewest = min(candidates, key=lambda sets: sum(map(len, sets)))
         budget().spend(sum(map(len, fewest)) * len(conditions))
@@ -121,48 +121,50 @@ class SeriesResult(NamedTuple):
     samples: Samples
 
 
-_NAMES_VERB: Final = b"NAMES"
-_LAST_SAMPLE_VERB: Final = b"LAST"
-_RANGE_VERB: Final = b"RANGE"
-_REVRANGE_VERB: Final = b"REVRANGE"
+_QUERYINDEX_SUBCOMMAND: Final = b"NAMES"
+_LAST_SAMPLE_SUBCOMMAND: Final = b"LAST"
+_RANGE_SUBCOMMAND: Final = b"RANGE"
+_REVRANGE_SUBCOMMAND: Final = b"REVRANGE"
 #: A prefix for the verbs above that returns only the keys the request would read.
-_KEYS_ONLY_VERB: Final = b"KEYS"
+_KEYS_ONLY_SUBCOMMAND_PREFIX: Final = b"KEYS"
 
 
-def _parse_request(verb: bytes, args: Sequence[bytes]) -> tuple[SeriesSelection, RangeQuery]:
-    if verb == _NAMES_VERB:
+def _parse_request(subcommand: bytes, args: Sequence[bytes]) -> tuple[SeriesSelection, RangeQuery]:
+    if subcommand == _QUERYINDEX_SUBCOMMAND:
         selection = SeriesSelection()
         selection.label_filters = parse_label_filters(args)
         return selection, RangeQuery(b"-", b"+")
     if len(args) < 2:
         raise Error("TSDB: missing FILTER argument")
-    if verb == _LAST_SAMPLE_VERB:
+    if subcommand == _LAST_SAMPLE_SUBCOMMAND:
         return parse_series_selection(args, RangeQuery(b"-", b"+"), is_range=False)
     return parse_series_selection(args[2:], RangeQuery(*args[:2]), is_range=True)
 
 
 def _read_local_series(
-    verb: bytes, selection: SeriesSelection, range_query: RangeQuery
+    subcommand: bytes, selection: SeriesSelection, range_query: RangeQuery
 ) -> Generator[SeriesResult, None, None]:
     """Yield the matching series on this node."""
     for key in _get_label_index(scratch()).find(selection.label_filters):
-        series = peek_series(key)
+        series = series_at_other_key(key)
         if series is None:
             continue  # It has expired.
-        if verb == _NAMES_VERB:
+        if subcommand == _QUERYINDEX_SUBCOMMAND:
             samples = Samples(array("q"), array("d"))
-        elif verb == _LAST_SAMPLE_VERB:
-            samples = newest(key, series, is_latest=range_query.includes_open_bucket)
+        elif subcommand == _LAST_SAMPLE_SUBCOMMAND:
+            samples = latest_sample(key, series, is_latest=range_query.includes_latest_bucket)
         else:
-            samples = find(key, series, range_query)
+            samples = query_samples(key, series, range_query)
             if selection.reducer is None:
-                samples = samples.limit(range_query.count, is_reversed=verb == _REVRANGE_VERB)
+                samples = samples.limit(
+                    range_query.count, is_reversed=subcommand == _REVRANGE_SUBCOMMAND
+                )
         yield SeriesResult(key, series.settings.labels, samples)
 
 
 def _local_matching_keys(selection: SeriesSelection) -> list[bytes]:
     found = _get_label_index(scratch()).find(selection.label_filters)
-    return [key for key in found if peek_series(key) is not None]
+    return [key for key in found if series_at_other_key(key) is not None]
 
 
 def _check_read_permissions(keys: Iterable[bytes]) -> None:
@@ -178,9 +180,14 @@ def _check_read_permissions(keys: Iterable[bytes]) -> None:
 def ts_internal_read(part: bytes, *args: bytes) -> list[Any]:
     """Returns only this node's matching series, on behalf of another node."""
     require_access_to_all_keys()
-    if part == _KEYS_ONLY_VERB and args:
+    if part == _KEYS_ONLY_SUBCOMMAND_PREFIX and args:
         return _local_matching_keys(_parse_request(args[0], args[1:])[0])
-    if part not in (_NAMES_VERB, _LAST_SAMPLE_VERB, _RANGE_VERB, _REVRANGE_VERB):
+    if part not in (
+        _QUERYINDEX_SUBCOMMAND,
+        _LAST_SAMPLE_SUBCOMMAND,
+        _RANGE_SUBCOMMAND,
+        _REVRANGE_SUBCOMMAND,
+    ):
         raise Error("this command is only for internal use between nodes")
     return [
         [key, [*labels], [*labels.values()], times.tobytes(), values.tobytes()]
@@ -189,19 +196,25 @@ def ts_internal_read(part: bytes, *args: bytes) -> list[Any]:
 
 
 def _read_all_shards(
-    verb: bytes, args: Sequence[bytes], selection: SeriesSelection, range_query: RangeQuery
+    subcommand: bytes, args: Sequence[bytes], selection: SeriesSelection, range_query: RangeQuery
 ) -> Generator[Any, Any, list[SeriesResult]]:
     """Return the matching series from all nodes, sorted by key."""
-    if verb != _NAMES_VERB and not can_access_prefix(b""):
+    if subcommand != _QUERYINDEX_SUBCOMMAND and not can_access_prefix(b""):
         # Other nodes can't check the client's permissions, and their errors could leak samples.
         if is_clustered():
             _check_read_permissions(
-                chain(*(yield call_all_shards("_TS.READ", _KEYS_ONLY_VERB, verb, *args)))
+                chain(
+                    *(
+                        yield call_all_shards(
+                            "_TS.READ", _KEYS_ONLY_SUBCOMMAND_PREFIX, subcommand, *args
+                        )
+                    )
+                )
             )
         else:
             _check_read_permissions(_local_matching_keys(selection))
     if is_clustered():
-        answers = yield call_all_shards("_TS.READ", verb, *args)
+        answers = yield call_all_shards("_TS.READ", subcommand, *args)
         found = [
             SeriesResult(
                 key,
@@ -212,8 +225,8 @@ def _read_all_shards(
             for key, labels, label_values, times, values in answer
         ]
     else:
-        found = [*_read_local_series(verb, selection, range_query)]
-    if verb != _NAMES_VERB:
+        found = [*_read_local_series(subcommand, selection, range_query)]
+    if subcommand != _QUERYINDEX_SUBCOMMAND:
         _check_read_permissions(each.key for each in found)  # New keys may have appeared since.
     return sorted((each for each in found if can_read_key(each.key)), key=lambda each: each.key)
 
@@ -231,7 +244,7 @@ def _format_requested_labels(selection: SeriesSelection, labels: dict[bytes, byt
     return label_reply(labels if selection.with_labels else {})
 
 
-def _format_entries(entries: Sequence[tuple[bytes, list[Any]]]) -> Any:
+def _entries_as_map_or_list(entries: Sequence[tuple[bytes, list[Any]]]) -> Any:
     """Format entries as a map in RESP3, or as a list in RESP2."""
     return dict(entries) if resp_version() == 3 else [[key, *parts] for key, parts in entries]
 
@@ -248,12 +261,12 @@ def _groupby_reply(
     reducer = selection.reducer
     assert reducer is not None
     for each in found:
-        if selection.group in each.labels:
-            groups.setdefault(each.labels[selection.group], []).append(each)
+        if selection.groupby_label in each.labels:
+            groups.setdefault(each.labels[selection.groupby_label], []).append(each)
     entries: list[tuple[bytes, list[Any]]] = []
     for value, group in sorted(groups.items()):
         samples = aggregate_across_series([each.samples for each in group], reducer)
-        labels = {selection.group: value}
+        labels = {selection.groupby_label: value}
         keys = [each.key for each in group]
         extra_fields: list[Any] = [{"reducers": [reducer.name]}, {"sources": keys}]
         if resp_version() == 2:
@@ -264,19 +277,19 @@ def _groupby_reply(
             *extra_fields,
             encode_samples(samples, range_query.count, is_reversed=is_reversed),
         ]
-        entries.append((selection.group + b"=" + value, parts))
-    return _format_entries(entries)
+        entries.append((selection.groupby_label + b"=" + value, parts))
+    return _entries_as_map_or_list(entries)
 
 
-def _run_mrange(verb: bytes, args: Sequence[bytes]) -> Generator[Any, Any, Any]:
-    selection, range_query = _parse_request(verb, args)
-    found = yield from _read_all_shards(verb, args, selection, range_query)
-    is_reversed = verb == _REVRANGE_VERB
+def _run_mrange(subcommand: bytes, args: Sequence[bytes]) -> Generator[Any, Any, Any]:
+    selection, range_query = _parse_request(subcommand, args)
+    found = yield from _read_all_shards(subcommand, args, selection, range_query)
+    is_reversed = subcommand == _REVRANGE_SUBCOMMAND
     if selection.reducer is not None:
         return _groupby_reply(found, selection, range_query, is_reversed=is_reversed)
     names = [each.name for each in range_query.aggregations]
     extra_fields = [{"aggregators": names}] if resp_version() == 3 else []
-    return _format_entries(
+    return _entries_as_map_or_list(
         [
             (
                 each.key,
@@ -291,24 +304,22 @@ def _run_mrange(verb: bytes, args: Sequence[bytes]) -> Generator[Any, Any, Any]:
     )
 
 
-_SELECTION_SYNTAX: Final = (
+_LABEL_FILTER_SYNTAX: Final = (
     "[WITHLABELS|SELECTED_LABELS label...] FILTER filterexpr... [GROUPBY grouplabel REDUCE reducer]"
 )
-_MRANGE_SYNTAX: Final = (
-    f"fromtimestamp:integer totimestamp:integer {RANGE_SYNTAX}{BUCKET_SYNTAX} {_SELECTION_SYNTAX}"
-)
+_MRANGE_SYNTAX: Final = f"fromtimestamp:integer totimestamp:integer {RANGE_SYNTAX}{BUCKET_SYNTAX} {_LABEL_FILTER_SYNTAX}"
 
 
 @command(f"TS.MRANGE {_MRANGE_SYNTAX}", "readonly", complexity="O(N), N samples")
 def ts_mrange(*args: bytes):  # type: ignore[no-untyped-def]
     """Returns the samples in a time range for all series that match a label filter."""
-    return (yield from _run_mrange(_RANGE_VERB, args))
+    return (yield from _run_mrange(_RANGE_SUBCOMMAND, args))
 
 
 @command(f"TS.MREVRANGE {_MRANGE_SYNTAX}", "readonly", complexity="O(N), N samples")
 def ts_mrevrange(*args: bytes):  # type: ignore[no-untyped-def]
     """Returns the samples in a time range for all matching series, newest first."""
-    return (yield from _run_mrange(_REVRANGE_VERB, args))
+    return (yield from _run_mrange(_REVRANGE_SUBCOMMAND, args))
 
 
 @command(
@@ -318,9 +329,9 @@ def ts_mrevrange(*args: bytes):  # type: ignore[no-untyped-def]
 )
 def ts_mget(*args: bytes):  # type: ignore[no-untyped-def]
     """Returns the latest sample of each series that matches a label filter."""
-    selection, range_query = _parse_request(_LAST_SAMPLE_VERB, args)
-    found = yield from _read_all_shards(_LAST_SAMPLE_VERB, args, selection, range_query)
-    return _format_entries(
+    selection, range_query = _parse_request(_LAST_SAMPLE_SUBCOMMAND, args)
+    found = yield from _read_all_shards(_LAST_SAMPLE_SUBCOMMAND, args, selection, range_query)
+    return _entries_as_map_or_list(
         [
             (
                 each.key,
@@ -337,5 +348,7 @@ def ts_mget(*args: bytes):  # type: ignore[no-untyped-def]
 @command("TS.QUERYINDEX filterexpr...", "readonly", complexity="O(N), N series")
 def ts_queryindex(*args: bytes):  # type: ignore[no-untyped-def]
     """Returns the keys of all series that match a label filter."""
-    found = yield from _read_all_shards(_NAMES_VERB, args, *_parse_request(_NAMES_VERB, args))
+    found = yield from _read_all_shards(
+        _QUERYINDEX_SUBCOMMAND, args, *_parse_request(_QUERYINDEX_SUBCOMMAND, args)
+    )
     return SetReply([each.key for each in found])

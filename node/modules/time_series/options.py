@@ -84,7 +84,7 @@ def _parse_duplicate_policy(args: ArgReader) -> bytes:
     return policy
 
 
-def _parse_ignore_limits(args: ArgReader) -> tuple[int, float]:
+def _parse_ignore_option(args: ArgReader) -> tuple[int, float]:
     error_message = "Couldn't parse IGNORE"
     time, difference = (
         parse_integer(args.take(error_message)),
@@ -119,7 +119,7 @@ _OPTION_PARSERS: Final[Mapping[bytes, Callable[[ArgReader], Any]]] = {
     b"CHUNK_SIZE": _parse_chunk_size,
     b"DUPLICATE_POLICY": _parse_duplicate_policy,
     b"ON_DUPLICATE": _parse_duplicate_policy,
-    b"IGNORE": _parse_ignore_limits,
+    b"IGNORE": _parse_ignore_option,
     b"LABELS": _parse_labels,
     b"TIMESTAMP": lambda args: args.take("invalid timestamp"),
 }
@@ -168,15 +168,15 @@ class LabelFilter(NamedTuple):
     """A label filter such as `label=value` or `label!=(a,b)`. `label=` tests for absence."""
 
     label: bytes
-    is_equal: bool
+    is_equality_filter: bool
     values: frozenset[bytes]
 
     def matches(self, labels: Mapping[bytes, bytes]) -> bool:
         """Return whether a series with these labels matches."""
         value = labels.get(self.label)
         if not self.values:
-            return (value is None) == self.is_equal
-        return (value in self.values) == self.is_equal
+            return (value is None) == self.is_equality_filter
+        return (value in self.values) == self.is_equality_filter
 
 
 def parse_label_filters(args: Sequence[bytes]) -> list[LabelFilter]:
@@ -191,14 +191,14 @@ def parse_label_filters(args: Sequence[bytes]) -> list[LabelFilter]:
             raise Error("TSDB: failed parsing labels")
         values = value[1:-1].split(b",") if is_list else [value]
         conditions.append(LabelFilter(label, is_equal, frozenset(filter(None, values))))
-    if not any(condition.is_equal and condition.values for condition in conditions):
+    if not any(condition.is_equality_filter and condition.values for condition in conditions):
         raise Error("TSDB: please provide at least one matcher")
     return conditions
 
 
 # --- ranges --------------------------------------------------------------------------------------
 
-_BUCKET_ANCHORS: Final = {
+_BUCKET_POSITION_BY_KEYWORD: Final = {
     b"START": b"-",
     b"-": b"-",
     b"END": b"+",
@@ -223,46 +223,46 @@ class RangeQuery:
         if last is None:
             raise Error("TSDB: wrong toTimestamp")
         self.start, self.end = first, last
-        self._is_unbounded = {b"-": start == b"-", b"+": end == b"+"}
+        self._is_unbounded_by_side = {b"-": start == b"-", b"+": end == b"+"}
         self.count: int | None = None
-        self.includes_open_bucket = self.includes_empty_buckets = False
-        self.times: frozenset[int] | None = None
+        self.includes_latest_bucket = self.includes_empty_buckets = False
+        self.filter_by_timestamps: frozenset[int] | None = None
         self.value_bounds: tuple[float, float] | None = None
         #: All requested aggregations, and the first of them.
         self.aggregations: list[Aggregation] = []
-        self.aggregation: Aggregation | None = None
-        self.grid = BucketGrid(1)
+        self.first_aggregation: Aggregation | None = None
+        self.bucket_grid = BucketGrid(1)
         #: The offset added to each bucket's start time.
         self.bucket_timestamp_offset = 0
 
-    def accepts(self, time: int, value: float) -> bool:
+    def passes_filters(self, time: int, value: float) -> bool:
         """Return whether a sample passes the filters."""
         return (
-            (self.times is None or time in self.times)
+            (self.filter_by_timestamps is None or time in self.filter_by_timestamps)
             and (self.value_bounds is None or self.value_bounds[0] <= value <= self.value_bounds[1])
-            and (self.aggregation is None or self.aggregation.includes_value(value))
+            and (self.first_aggregation is None or self.first_aggregation.includes_value(value))
         )
 
     @property
     def is_filtered(self) -> bool:
-        return self.times is not None or self.value_bounds is not None
+        return self.filter_by_timestamps is not None or self.value_bounds is not None
 
 
 class _RangeOptionParser:
     """The parser for range options, some of which depend on others that may come later."""
 
     def __init__(self, query: RangeQuery) -> None:
-        self._range = query
+        self._range_query = query
         self._alignment: bytes | None = None
         self._bucket_timestamp: bytes | None = None
-        self._duration = 0
+        self._bucket_duration = 0
 
-    def read(self, name: bytes, args: ArgReader) -> None:
+    def parse_option(self, name: bytes, args: ArgReader) -> None:
         """Parse an option's arguments."""
-        query = self._range
+        query = self._range_query
         match name:
             case b"LATEST":
-                query.includes_open_bucket = True
+                query.includes_latest_bucket = True
             case b"EMPTY":
                 query.includes_empty_buckets = True
             case b"COUNT":
@@ -271,7 +271,7 @@ class _RangeOptionParser:
                 given = args.take_until(lambda arg: parse_timestamp(arg) is None)
                 if not given:
                     raise Error("TSDB: FILTER_BY_TS one or more arguments are missing")
-                query.times = frozenset(map(int, given))
+                query.filter_by_timestamps = frozenset(map(int, given))
             case b"FILTER_BY_VALUE":
                 error_message = "FILTER_BY_VALUE one or more arguments are missing"
                 low, high = (
@@ -284,7 +284,7 @@ class _RangeOptionParser:
             case b"ALIGN":
                 self._alignment = args.take("unknown ALIGN parameter").upper()
             case b"BUCKETTIMESTAMP":
-                self._bucket_timestamp = _BUCKET_ANCHORS.get(
+                self._bucket_timestamp = _BUCKET_POSITION_BY_KEYWORD.get(
                     args.take("unknown BUCKETTIMESTAMP parameter").upper()
                 )
                 if self._bucket_timestamp is None:
@@ -295,41 +295,42 @@ class _RangeOptionParser:
                 if len(names) > _AGGREGATORS_MAX:
                     raise Error(f"TSDB: there can be at most {_AGGREGATORS_MAX} aggregators")
                 query.aggregations = [*map(parse_aggregation, names)]
-                query.aggregation = query.aggregations[0]
+                query.first_aggregation = query.aggregations[0]
                 duration = parse_integer(args.take(error_message))
                 if duration is None:
                     raise Error(f"TSDB: {error_message}")
                 if duration <= 0:
                     raise Error("TSDB: bucketDuration must be greater than zero")
-                self._duration = duration
+                self._bucket_duration = duration
 
     def finish(self) -> None:
         """Validate and apply the options that depend on each other."""
-        query = self._range
-        if query.aggregation is None:
+        query = self._range_query
+        if query.first_aggregation is None:
             if self._alignment is not None:
                 raise Error("TSDB: ALIGN parameter can only be used with AGGREGATION")
             if query.includes_empty_buckets or self._bucket_timestamp is not None:
                 raise Error("TSDB: EMPTY and BUCKETTIMESTAMP can only be used with AGGREGATION")
             return
-        query.grid = BucketGrid(self._duration, self._parse_alignment())
-        query.bucket_timestamp_offset = {b"~": self._duration // 2, b"+": self._duration}.get(
-            self._bucket_timestamp or b"", 0
-        )
+        query.bucket_grid = BucketGrid(self._bucket_duration, self._parse_alignment())
+        query.bucket_timestamp_offset = {
+            b"~": self._bucket_duration // 2,
+            b"+": self._bucket_duration,
+        }.get(self._bucket_timestamp or b"", 0)
 
     def _parse_alignment(self) -> int:
         if self._alignment is None:
             return 0
-        end = _BUCKET_ANCHORS.get(self._alignment)
+        end = _BUCKET_POSITION_BY_KEYWORD.get(self._alignment)
         if end not in (b"-", b"+"):
             time = parse_timestamp(self._alignment)
             if time is None:
                 raise Error("TSDB: unknown ALIGN parameter")
             return time
-        if self._range._is_unbounded[end]:
+        if self._range_query._is_unbounded_by_side[end]:
             which = "start" if end == b"-" else "end"
             raise Error(f"TSDB: {which} alignment can only be used with explicit {which} timestamp")
-        return self._range.start if end == b"-" else self._range.end
+        return self._range_query.start if end == b"-" else self._range_query.end
 
 
 def parse_range_query(start: bytes, end: bytes, arguments: Sequence[bytes] = ()) -> RangeQuery:
@@ -340,7 +341,7 @@ def parse_range_query(start: bytes, end: bytes, arguments: Sequence[bytes] = ())
         name = args.take("").upper()
         if name not in _RANGE_OPTIONS:
             raise _unsupported_option_error(name)
-        reader.read(name, args)
+        reader.parse_option(name, args)
     reader.finish()
     return query
 
@@ -352,10 +353,10 @@ class SeriesSelection:
         self.label_filters: list[LabelFilter] = []
         self.with_labels = False
         self.selected_labels: list[bytes] = []
-        self.group = b""
+        self.groupby_label = b""
         self.reducer: Aggregation | None = None
 
-    def read(self, name: bytes, args: ArgReader) -> None:
+    def parse_option(self, name: bytes, args: ArgReader) -> None:
         """Parse an option's arguments."""
         match name:
             case b"WITHLABELS":
@@ -372,7 +373,7 @@ class SeriesSelection:
                 self.label_filters = parse_label_filters(given)
             case b"GROUPBY":
                 error_message = "GROUPBY needs a label, REDUCE and a reducer"
-                self.group = args.take(error_message)
+                self.groupby_label = args.take(error_message)
                 if args.take(error_message).upper() != b"REDUCE":
                     raise Error(f"TSDB: {error_message}")
                 self.reducer = parse_aggregation(args.take(error_message))
@@ -391,9 +392,9 @@ def parse_series_selection(
     while args:
         name = args.take("").upper()
         if name in _MULTI_SERIES_OPTIONS and (is_range or name != b"GROUPBY"):
-            selection.read(name, args)
+            selection.parse_option(name, args)
         elif name == b"LATEST" or (is_range and name in _RANGE_OPTIONS):
-            reader.read(name, args)
+            reader.parse_option(name, args)
         else:
             raise _unsupported_option_error(name)
     reader.finish()

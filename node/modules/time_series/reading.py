@@ -5,7 +5,7 @@ from math import isnan
 from typing import Any, Final
 
 from ....extension import Error, Key, RawReply, Status, command, peek, resp_version
-from .aggregations import Samples, aggregate_into_buckets, join_aggregations
+from .aggregations import Samples, aggregate_into_buckets, join_aggregation_columns
 from .options import RangeQuery, parse_range_query
 from .samples import CompactionRule
 from .series import Series
@@ -33,7 +33,7 @@ def require_series(key: Key[Series]) -> Series:
     return key.value
 
 
-def peek_series(name: bytes | None) -> Series | None:
+def series_at_other_key(name: bytes | None) -> Series | None:
     """Return the series stored at another key in the same slot, or None."""
     value = None if name is None else peek(name)
     return value if isinstance(value, Series) else None
@@ -42,20 +42,21 @@ def peek_series(name: bytes | None) -> Series | None:
 # --- compaction rules -----------------------------------------------------------------------------
 
 
-def valid_rules(name: bytes, series: Series) -> list[CompactionRule]:
+def active_compaction_rules(name: bytes, series: Series) -> list[CompactionRule]:
     """Return the rules whose destinations still have this series as their source."""
     return [
         rule
-        for rule in series.rules
-        if (target := peek_series(rule.target)) is not None and target.source == name
+        for rule in series.compaction_rules
+        if (target := series_at_other_key(rule.destination_key)) is not None
+        and target.compaction_source_key == name
     ]
 
 
 def compaction_source_of(name: bytes, series: Series) -> tuple[Series, CompactionRule] | None:
     """Return the source series and the rule that write to this series, if any."""
-    source = peek_series(series.source)
-    for rule in () if source is None else source.rules:
-        if rule.target == name:
+    source = series_at_other_key(series.compaction_source_key)
+    for rule in () if source is None else source.compaction_rules:
+        if rule.destination_key == name:
             assert source is not None
             return source, rule
     return None
@@ -67,7 +68,7 @@ def _open_bucket_sample(name: bytes, series: Series) -> tuple[int, float] | None
     if found is None or not found[0].times:
         return None
     source, rule = found
-    bucket_start = rule.grid.bucket_start(source.last_time)
+    bucket_start = rule.bucket_grid.bucket_start(source.last_time)
     value = source.compute_bucket_value(rule, bucket_start)
     return None if value is None else (max(bucket_start, 0), value)
 
@@ -75,30 +76,30 @@ def _open_bucket_sample(name: bytes, series: Series) -> tuple[int, float] | None
 # --- samples -------------------------------------------------------------------------------------
 
 
-def find(name: bytes, series: Series, query: RangeQuery) -> Samples:
+def query_samples(name: bytes, series: Series, query: RangeQuery) -> Samples:
     """Return the requested samples, ignoring COUNT."""
     if len(query.aggregations) < 2:
         return _query_single_aggregation(name, series, query)
     columns, single = [], copy(query)
     for aggregation in query.aggregations:
-        single.aggregation = aggregation
+        single.first_aggregation = aggregation
         columns.append(_query_single_aggregation(name, series, single))
-    return join_aggregations(columns, query.aggregations)
+    return join_aggregation_columns(columns, query.aggregations)
 
 
 def _query_single_aggregation(name: bytes, series: Series, query: RangeQuery) -> Samples:
-    start, end, aggregation = query.start, query.end, query.aggregation
+    start, end, aggregation = query.start, query.end, query.first_aggregation
     needs_neighbors = aggregation is not None and (
         query.includes_empty_buckets or aggregation.name == "twa"
     )
     samples = None
-    if not query.is_filtered and (aggregation is None or aggregation.includes_numbers):
-        samples = series.unfiltered_window(start, end, int(needs_neighbors))
+    if not query.is_filtered and (aggregation is None or aggregation.includes_non_nan):
+        samples = series.range_with_neighbors(start, end, int(needs_neighbors))
     if samples is None:
-        samples = series.window(start, end, query.accepts)
+        samples = series.filtered_range_with_neighbors(start, end, query.passes_filters)
         if not needs_neighbors:
             samples = samples.between(start, end)
-    if query.includes_open_bucket and end > series.last_time:
+    if query.includes_latest_bucket and end > series.last_time:
         latest = _open_bucket_sample(name, series)
         if latest is not None and max(series.last_time + 1, start) <= latest[0] <= end:
             samples.times.append(latest[0])
@@ -110,18 +111,18 @@ def _query_single_aggregation(name: bytes, series: Series, query: RangeQuery) ->
         start,
         end,
         aggregation,
-        query.grid,
+        query.bucket_grid,
         shift=query.bucket_timestamp_offset,
         with_empty=query.includes_empty_buckets,
     )
 
 
-def newest(name: bytes, series: Series, *, is_latest: bool) -> Samples:
+def latest_sample(name: bytes, series: Series, *, is_latest: bool) -> Samples:
     """Return the latest sample, if there is one."""
     if is_latest:
         query = RangeQuery(b"-", b"+")
-        query.start, query.includes_open_bucket = max(series.last_time, 0), True
-        return find(name, series, query).limit(1, is_reversed=True)
+        query.start, query.includes_latest_bucket = max(series.last_time, 0), True
+        return query_samples(name, series, query).limit(1, is_reversed=True)
     return Samples(series.times[-1:], series.values[-1:])
 
 
@@ -164,7 +165,7 @@ def encode_single_sample(samples: Samples) -> RawReply | list[int]:
 def ts_range(key: Key[Series], start: bytes, end: bytes, *options: bytes) -> RawReply:
     """Returns the samples in a time range, optionally aggregated into buckets."""
     query = parse_range_query(start, end, options)
-    return encode_samples(find(key.name, require_series(key), query), query.count)
+    return encode_samples(query_samples(key.name, require_series(key), query), query.count)
 
 
 @command(
@@ -175,13 +176,15 @@ def ts_range(key: Key[Series], start: bytes, end: bytes, *options: bytes) -> Raw
 def ts_revrange(key: Key[Series], start: bytes, end: bytes, *options: bytes) -> RawReply:
     """Returns the samples in a time range, optionally aggregated, newest first."""
     query = parse_range_query(start, end, options)
-    return encode_samples(find(key.name, require_series(key), query), query.count, is_reversed=True)
+    return encode_samples(
+        query_samples(key.name, require_series(key), query), query.count, is_reversed=True
+    )
 
 
 @command("TS.GET key [LATEST]", "readonly fast", complexity="O(1)")
 def ts_get(key: Key[Series], is_latest: bool = False) -> RawReply | list[int]:
     """Returns the newest sample."""
-    return encode_single_sample(newest(key.name, require_series(key), is_latest=is_latest))
+    return encode_single_sample(latest_sample(key.name, require_series(key), is_latest=is_latest))
 
 
 # --- properties ----------------------------------------------------------------------------------
@@ -192,12 +195,12 @@ def label_reply(labels: dict[Any, Any]) -> Any:
     return labels if resp_version() == 3 else [[*each] for each in labels.items()]
 
 
-def _rule_reply(rules: list[CompactionRule]) -> Any:
+def _compaction_rules_reply(rules: list[CompactionRule]) -> Any:
     found = {
-        rule.target: [
-            rule.grid.duration,
+        rule.destination_key: [
+            rule.bucket_grid.duration,
             Status(rule.aggregation.name.upper().encode()),
-            rule.grid.alignment,
+            rule.bucket_grid.alignment,
         ]
         for rule in rules
     }
@@ -223,8 +226,8 @@ def ts_info(key: Key[Series], is_debug: bool = False) -> dict[Status, Any]:
         "chunkType": Status(b"compressed" if settings.is_compressed else b"uncompressed"),
         "duplicatePolicy": Status(settings.duplicate_policy or b"block"),
         "labels": label_reply(settings.labels),
-        "sourceKey": None if source is None else series.source,
-        "rules": _rule_reply(valid_rules(key.name, series)),
+        "sourceKey": None if source is None else series.compaction_source_key,
+        "rules": _compaction_rules_reply(active_compaction_rules(key.name, series)),
         "ignoreMaxTimeDiff": settings.ignore_max_time_diff_ms,
         "ignoreMaxValDiff": settings.ignore_max_value_diff,
     }

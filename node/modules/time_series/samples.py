@@ -16,9 +16,9 @@ DEFAULT_CHUNK_BYTES: Final = 4096
 class CompactionRule(NamedTuple):
     """A compaction rule, which writes a value to another series for each completed bucket."""
 
-    target: bytes
+    destination_key: bytes
     aggregation: Aggregation
-    grid: BucketGrid
+    bucket_grid: BucketGrid
 
 
 class SeriesSettings:
@@ -46,16 +46,23 @@ class SeriesSettings:
 class SeriesData:
     """The samples and properties of a series."""
 
-    __slots__ = ("name", "rules", "settings", "source", "times", "values")
+    __slots__ = (
+        "compaction_rules",
+        "compaction_source_key",
+        "key_name",
+        "settings",
+        "times",
+        "values",
+    )
 
     def __init__(self, settings: SeriesSettings | None = None, name: bytes = b"") -> None:
         self.settings = settings or SeriesSettings()
         self.times, self.values = array("q"), array("d")
-        self.rules: tuple[CompactionRule, ...] = ()
+        self.compaction_rules: tuple[CompactionRule, ...] = ()
         #: The key of the source series. Only valid if that series still has the matching rule.
-        self.source: bytes | None = None
+        self.compaction_source_key: bytes | None = None
         #: The series' own key, which Redis expects in snapshots.
-        self.name = name
+        self.key_name = name
 
     @property
     def last_time(self) -> int:
@@ -67,7 +74,7 @@ class SeriesData:
         retention_ms = self.settings.retention_ms
         return bisect_left(self.times, self.last_time - retention_ms) if retention_ms else 0
 
-    def window(
+    def filtered_range_with_neighbors(
         self,
         start: int,
         end: int,
@@ -94,12 +101,12 @@ class SeriesData:
             array("d", map(values.__getitem__, indexes)),
         )
 
-    def unfiltered_window(
+    def range_with_neighbors(
         self, start: int, end: int, neighbor_count: int = 0, *, include_expired: bool = False
     ) -> Samples | None:
         """Return all samples from `start` to `end`, plus up to `neighbor_count` more on each side.
 
-        Return None if any value is NaN. This is much faster than `window`.
+        Return None if any value is NaN. This is much faster than `filtered_range_with_neighbors`.
         """
         times, oldest = self.times, 0 if include_expired else self.first_retained_index()
         low = max(bisect_left(times, start) - neighbor_count, oldest)
@@ -111,11 +118,11 @@ class SeriesData:
         """Return a rule's value for the bucket starting at `bucket_start`, or None if it is
         empty.
         """
-        end, aggregation = bucket_start + rule.grid.duration, rule.aggregation
+        end, aggregation = bucket_start + rule.bucket_grid.duration, rule.aggregation
         # The retention period may be shorter than a bucket.
-        samples = self.unfiltered_window(bucket_start, end - 1, 1, include_expired=True)
-        if samples is None or not aggregation.includes_numbers:
-            samples = self.window(
+        samples = self.range_with_neighbors(bucket_start, end - 1, 1, include_expired=True)
+        if samples is None or not aggregation.includes_non_nan:
+            samples = self.filtered_range_with_neighbors(
                 bucket_start,
                 end - 1,
                 lambda time, value: aggregation.includes_value(value),

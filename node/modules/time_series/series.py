@@ -11,7 +11,7 @@ from ....extension.unstable import size_of
 from . import snapshots
 from .samples import SeriesData
 
-LAST_POLICY: Final = b"last"
+DUPLICATE_POLICY_LAST: Final = b"last"
 #: Object overhead per series and per rule, and the label index's memory use per series and per
 #: label that no other series shares.
 _SERIES_BYTES, _RULE_BYTES, _LABEL_INDEX_BYTES, _LABEL_BYTES = 400, 260, 200, 340
@@ -39,20 +39,20 @@ class Series(SeriesData, Value, name="TSDB-TYPE", version=snapshots.ENCODING_VER
 
     def rename(self, name: bytes) -> None:
         """Record the key's new name."""
-        self.name = name
+        self.key_name = name
 
-    def follow(self, source: bytes | None) -> None:
+    def set_compaction_source(self, source: bytes | None) -> None:
         """Set the source series whose rules may write to this one."""
-        self.source = source
+        self.compaction_source_key = source
 
-    def put(self, time: int, value: float, policy: bytes = b"") -> bool:
+    def add_sample(self, time: int, value: float, policy: bytes = b"") -> bool:
         """Add a sample. Return False if it is ignored for being too close to the last one."""
         settings, last = self.settings, self.last_time
         if settings.retention_ms and last - time > settings.retention_ms:
             raise Error(_TOO_OLD_ERROR)
         policy = policy or settings.duplicate_policy
         if (
-            policy == LAST_POLICY
+            policy == DUPLICATE_POLICY_LAST
             and last >= 0
             and 0 <= time - last <= settings.ignore_max_time_diff_ms
             and abs(value - self.values[-1]) <= settings.ignore_max_value_diff
@@ -65,10 +65,10 @@ class Series(SeriesData, Value, name="TSDB-TYPE", version=snapshots.ENCODING_VER
         index = bisect_left(self.times, time)
         if self.times[index] == time:
             value = _resolve_duplicate(policy, self.values[index], value)
-        self.replace(time, value)
+        self.overwrite_sample(time, value)
         return True
 
-    def replace(self, time: int, value: float) -> None:
+    def overwrite_sample(self, time: int, value: float) -> None:
         """Set the value at a timestamp, regardless of the duplicate policy."""
         index = bisect_left(self.times, time)
         if index < len(self.times) and self.times[index] == time:
@@ -90,9 +90,9 @@ class Series(SeriesData, Value, name="TSDB-TYPE", version=snapshots.ENCODING_VER
         if not self.settings.retention_ms:
             return
         oldest, last = self.first_retained_index(), self.last_time
-        for rule in self.rules:
+        for rule in self.compaction_rules:
             # Keep the open bucket, which hasn't been written yet, and the sample before it.
-            bucket_start = rule.grid.bucket_start(last)
+            bucket_start = rule.bucket_grid.bucket_start(last)
             oldest = min(oldest, max(bisect_left(self.times, bucket_start) - 1, 0))
         if oldest * 8 > len(self.times):
             del self.times[:oldest], self.values[:oldest]
@@ -110,14 +110,14 @@ class Series(SeriesData, Value, name="TSDB-TYPE", version=snapshots.ENCODING_VER
 
     def estimate_bytes(self, samples: int) -> int:
         labels = self.settings.labels
-        size = _SERIES_BYTES + len(self.name) + getsizeof(self.times) + getsizeof(self.values)
+        size = _SERIES_BYTES + len(self.key_name) + getsizeof(self.times) + getsizeof(self.values)
         if labels:
             size += (
                 _LABEL_INDEX_BYTES
                 + _LABEL_BYTES * len(labels)
                 + size_of([*labels, *labels.values()])
             )
-        return size + sum(_RULE_BYTES + len(rule.target) for rule in self.rules)
+        return size + sum(_RULE_BYTES + len(rule.destination_key) for rule in self.compaction_rules)
 
 
 def _resolve_duplicate(policy: bytes, old: float, new: float) -> float:

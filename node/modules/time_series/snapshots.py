@@ -18,7 +18,7 @@ from .samples import DUPLICATE_POLICIES, CompactionRule, SeriesData
 ENCODING_VERSION: Final = 8
 #: The first version that stores the alignment of rules.
 _OLDEST_SUPPORTED_VERSION: Final = 6
-_FIRST_VERSION_WITH_IGNORE: Final = 8
+_IGNORE_OPTION_SINCE_VERSION: Final = 8
 _NEWEST_SUPPORTED_VERSION: Final = 9
 _UNCOMPRESSED_FLAG: Final = 1
 _COMPRESSED_FLAG: Final = 2
@@ -35,7 +35,7 @@ _NO_OPEN_BUCKET: Final = _UINT64_MASK
 def save(series: SeriesData) -> Iterator[int | float | bytes]:
     """Yield the serialized parts of a series."""
     settings, times, values = series.settings, series.times, series.values
-    yield series.name
+    yield series.key_name
     yield settings.retention_ms
     yield settings.chunk_bytes
     yield _UNCOMPRESSED_FLAG | (_COMPRESSED_FLAG if settings.is_compressed else 0)
@@ -43,16 +43,16 @@ def save(series: SeriesData) -> Iterator[int | float | bytes]:
     yield values[-1] if times else 0.0
     yield len(times)
     yield DUPLICATE_POLICIES.index(settings.duplicate_policy)
-    yield int(series.source is not None)
-    if series.source is not None:
-        yield series.source
+    yield int(series.compaction_source_key is not None)
+    if series.compaction_source_key is not None:
+        yield series.compaction_source_key
     yield settings.ignore_max_time_diff_ms
     yield settings.ignore_max_value_diff
     yield len(settings.labels)
     for label in settings.labels.items():
         yield from label
-    yield len(series.rules)
-    for rule in series.rules:
+    yield len(series.compaction_rules)
+    for rule in series.compaction_rules:
         yield from _save_rule(series, rule)
     per_chunk = settings.chunk_bytes // _SAMPLE_BYTES or 1
     yield max(-(-len(times) // per_chunk), 1)
@@ -67,11 +67,11 @@ def save(series: SeriesData) -> Iterator[int | float | bytes]:
 
 def _save_rule(series: SeriesData, rule: CompactionRule) -> Iterator[int | float | bytes]:
     """Yield a rule and Redis' state for its open bucket, recomputed from the samples."""
-    grid, aggregation, last = rule.grid, rule.aggregation, series.last_time
+    grid, aggregation, last = rule.bucket_grid, rule.aggregation, series.last_time
     bucket_start = grid.bucket_start(last)
-    yield from (rule.target, grid.duration, grid.alignment, aggregation.number)
+    yield from (rule.destination_key, grid.duration, grid.alignment, aggregation.snapshot_id)
     yield max(bucket_start, 0) if last >= 0 else _NO_OPEN_BUCKET
-    samples = series.window(
+    samples = series.filtered_range_with_neighbors(
         bucket_start,
         last,
         lambda time, value: aggregation.includes_value(value),
@@ -79,13 +79,15 @@ def _save_rule(series: SeriesData, rule: CompactionRule) -> Iterator[int | float
     )
     first = bisect_left(samples.times, bucket_start)
     end = bucket_start + grid.duration
-    yield from _aggregation_state(
+    yield from _open_bucket_state_parts(
         aggregation, SampleSlice(*samples, first, len(samples.times), max(bucket_start, 0), end)
     )
 
 
-def _aggregation_state(aggregation: Aggregation, bucket: SampleSlice) -> Iterator[int | float]:
-    times, values = bucket.times[bucket.first :], bucket.values[bucket.first :]
+def _open_bucket_state_parts(
+    aggregation: Aggregation, bucket: SampleSlice
+) -> Iterator[int | float]:
+    times, values = bucket.times[bucket.start_index :], bucket.values[bucket.start_index :]
     match aggregation.name:
         case "min" | "max" | "range":
             yield from (max(values), min(values)) if values else (-1.7e308, 1.7e308)
@@ -97,14 +99,14 @@ def _aggregation_state(aggregation: Aggregation, bucket: SampleSlice) -> Iterato
             squares = float(sum(value * value for value in values))
             yield from (float(sum(values)), squares, len(values))
         case "twa":
-            points = bucket.points() if values else []
+            points = bucket.points_with_endpoints() if values else []
             yield float(area_under_curve(points))
             yield from (times[-1], values[-1]) if values else (0, 0.0)
-            yield from (bucket.start, bucket.end_time)
+            yield from (bucket.start_time, bucket.end_time)
             yield from (points[0][0], times[-1]) if values else (0, 0)
-            yield from (int(not bucket.first), len(values), 0)
+            yield from (int(not bucket.start_index), len(values), 0)
         case _:
-            yield float(aggregation.of(values)) if values else aggregation.empty
+            yield float(aggregation.compute(values)) if values else aggregation.empty_value
 
 
 # --- reading -------------------------------------------------------------------------------------
@@ -115,7 +117,7 @@ def load(series: SeriesData, parts: SavedParts, version: int) -> None:
     if not _OLDEST_SUPPORTED_VERSION <= version <= _NEWEST_SUPPORTED_VERSION:
         raise ValueError(f"version {version} of time series is not supported")
     settings = series.settings
-    series.name = parts.string()
+    series.key_name = parts.string()
     settings.retention_ms = parts.integer()
     settings.chunk_bytes = parts.uint64()
     if settings.chunk_bytes % 8 or not 0 < settings.chunk_bytes <= _CHUNK_BYTES_MAX:
@@ -125,8 +127,8 @@ def load(series: SeriesData, parts: SavedParts, version: int) -> None:
     # Skip the last timestamp, last value and sample count, which the samples imply.
     parts.uint64(), parts.double(), parts.uint64()
     settings.duplicate_policy = DUPLICATE_POLICIES[parts.integer()]
-    series.source = parts.string() if parts.uint64() else None
-    if version >= _FIRST_VERSION_WITH_IGNORE:
+    series.compaction_source_key = parts.string() if parts.uint64() else None
+    if version >= _IGNORE_OPTION_SINCE_VERSION:
         settings.ignore_max_time_diff_ms, settings.ignore_max_value_diff = (
             parts.integer(),
             parts.double(),
@@ -134,7 +136,7 @@ def load(series: SeriesData, parts: SavedParts, version: int) -> None:
     for _ in range(parts.integer()):
         name = parts.string()
         settings.labels[name] = parts.string()
-    series.rules = tuple([_load_rule(parts, version) for _ in range(parts.integer())])
+    series.compaction_rules = tuple([_load_rule(parts, version) for _ in range(parts.integer())])
     for _ in range(parts.integer()):
         _load_chunk(series, parts, is_compressed=not options & _UNCOMPRESSED_FLAG)
     times = series.times
@@ -151,7 +153,7 @@ def _load_rule(parts: SavedParts, version: int) -> CompactionRule:
     if version >= _NEWEST_SUPPORTED_VERSION:
         parts.uint64()
     # Skip the aggregation state, which has a fixed number of parts.
-    for _ in _aggregation_state(aggregation, SampleSlice((), (), 0, 0, 0, 0)):
+    for _ in _open_bucket_state_parts(aggregation, SampleSlice((), (), 0, 0, 0, 0)):
         next(parts)
     return CompactionRule(target, aggregation, BucketGrid(duration, alignment))
 
@@ -163,7 +165,7 @@ def _load_chunk(series: SeriesData, parts: SavedParts, *, is_compressed: bool) -
             next(parts)
         data = parts.string()
         if count:
-            _decompress(series, time, value, count, data)
+            _decompress_gorilla_chunk(series, time, value, count, data)
         return
     _, count, size = [parts.integer() for _ in range(3)]
     data = parts.string()
@@ -180,7 +182,7 @@ class _BitReader:
     def __init__(self, data: bytes) -> None:
         self._words, self._bit_position = array("Q", data), 0
 
-    def take(self, count: int) -> int:
+    def read_unsigned(self, count: int) -> int:
         """Read `count` bits as an unsigned integer. Raise IndexError at the end of the data."""
         word, shift = divmod(self._bit_position, 64)
         self._bit_position += count
@@ -190,7 +192,7 @@ class _BitReader:
         return found & (1 << count) - 1
 
     def read_signed(self, count: int) -> int:
-        number = self.take(count)
+        number = self.read_unsigned(count)
         return number - (1 << count) if number >> count - 1 else number
 
 
@@ -198,7 +200,9 @@ class _BitReader:
 _DELTA_BIT_WIDTHS: Final = (5, 8, 11, 15, 32, 64)
 
 
-def _decompress(series: SeriesData, time: int, value: int, count: int, data: bytes) -> None:
+def _decompress_gorilla_chunk(
+    series: SeriesData, time: int, value: int, count: int, data: bytes
+) -> None:
     """Decode a chunk compressed as in Gorilla, Facebook's time series database.
 
     Timestamps are stored as deltas of deltas, and values are XORed with the previous value.
@@ -207,17 +211,17 @@ def _decompress(series: SeriesData, time: int, value: int, count: int, data: byt
     values = array("Q", [value])
     series.times.append(time)
     for _ in range(count - 1):
-        if bits.take(1):
+        if bits.read_unsigned(1):
             kind = 0
-            while kind < 5 and bits.take(1):
+            while kind < 5 and bits.read_unsigned(1):
                 kind += 1
             delta += bits.read_signed(_DELTA_BIT_WIDTHS[kind])
         time = time + delta & _UINT64_MASK
         series.times.append(time)
-        if bits.take(1):
-            if bits.take(1):
-                leading, width = bits.take(5), bits.take(6) + 1
+        if bits.read_unsigned(1):
+            if bits.read_unsigned(1):
+                leading, width = bits.read_unsigned(5), bits.read_unsigned(6) + 1
                 trailing = 64 - leading - width
-            value ^= bits.take(width) << trailing
+            value ^= bits.read_unsigned(width) << trailing
         values.append(value)
     series.values.frombytes(values.tobytes())

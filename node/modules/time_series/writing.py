@@ -31,13 +31,13 @@ from .options import (
 )
 from .reading import (
     AGGREGATOR_SYNTAX,
+    active_compaction_rules,
     compaction_source_of,
-    peek_series,
     require_series,
-    valid_rules,
+    series_at_other_key,
 )
 from .samples import CompactionRule, SeriesSettings
-from .series import LAST_POLICY, Series
+from .series import DUPLICATE_POLICY_LAST, Series
 
 _SETTINGS_SYNTAX: Final = (
     "[RETENTION retentionperiod:integer] [ENCODING encoding:oneof(UNCOMPRESSED|COMPRESSED)] "
@@ -83,10 +83,10 @@ def ts_alter(key: Key[Series], *options: bytes) -> Status:
 
 def _rule_destination(key: Key[Series], rule: CompactionRule) -> Series | None:
     """Return a rule's destination series, or None if its source has changed."""
-    target = peek_series(rule.target)
-    if target is None or target.source != key.name:
+    target = series_at_other_key(rule.destination_key)
+    if target is None or target.compaction_source_key != key.name:
         return None
-    return key.sibling(rule.target, is_write=True).value
+    return key.sibling(rule.destination_key, is_write=True).value
 
 
 def _write_compacted_bucket(
@@ -95,7 +95,7 @@ def _write_compacted_bucket(
     """Write a completed bucket's value to a rule's destination."""
     value, target = series.compute_bucket_value(rule, bucket_start), _rule_destination(key, rule)
     if value is not None and target is not None:
-        target.replace(max(bucket_start, 0), value)
+        target.overwrite_sample(max(bucket_start, 0), value)
         target.trim_to_retention()
 
 
@@ -104,12 +104,12 @@ def _add_and_compact(
 ) -> bool:
     """Add a sample and apply the compaction rules. Return False if it is ignored."""
     before = series.last_time
-    if not series.put(time, value, policy):
+    if not series.add_sample(time, value, policy):
         return False
-    for rule in series.rules:
+    for rule in series.compaction_rules:
         bucket_start, last_bucket_start = (
-            rule.grid.bucket_start(time),
-            rule.grid.bucket_start(before),
+            rule.bucket_grid.bucket_start(time),
+            rule.bucket_grid.bucket_start(before),
         )
         if before >= 0 and bucket_start != last_bucket_start:
             # Either the previous bucket is now complete, or an older one has changed.
@@ -201,7 +201,7 @@ def _increment_by(
     value += sign * amount
     if isnan(value):
         raise Error("TSDB: the result is not a number")
-    if not _add_and_compact(key, series, time, value, LAST_POLICY):
+    if not _add_and_compact(key, series, time, value, DUPLICATE_POLICY_LAST):
         return unchanged(series.last_time)
     if is_new:
         key.value = series
@@ -236,7 +236,10 @@ def ts_del(key: Key[Series], start: bytes, end: bytes) -> int:
     time_range, series = parse_range_query(start, end), require_series(key)
     retention_ms, last = series.settings.retention_ms, series.last_time
     if retention_ms and last > retention_ms:
-        bucket_starts = [max(rule.grid.bucket_start(time_range.start), 0) for rule in series.rules]
+        bucket_starts = [
+            max(rule.bucket_grid.bucket_start(time_range.start), 0)
+            for rule in series.compaction_rules
+        ]
         if min(bucket_starts, default=last) < last - retention_ms:
             raise Error(
                 "TSDB: When a series has compactions, deleting samples or compaction buckets "
@@ -247,7 +250,7 @@ def ts_del(key: Key[Series], start: bytes, end: bytes) -> int:
     if not count:
         # Deleting expired samples is still a change: a longer retention would reveal them.
         return unchanged(0) if len(series.times) == stored else 0
-    for rule in series.rules:
+    for rule in series.compaction_rules:
         _recompact_after_delete(key, series, rule, time_range.start, min(time_range.end, last))
     return count
 
@@ -259,10 +262,10 @@ def _recompact_after_delete(
     target = _rule_destination(key, rule)
     if target is None:
         return
-    first, last = rule.grid.bucket_start(start), rule.grid.bucket_start(end)
+    first, last = rule.bucket_grid.bucket_start(start), rule.bucket_grid.bucket_start(end)
     target.delete(max(first, 0), max(last, 0))
     # This bucket is open again, and will be written when it is complete.
-    open_bucket_start = rule.grid.bucket_start(series.last_time) if series.times else first
+    open_bucket_start = rule.bucket_grid.bucket_start(series.last_time) if series.times else first
     target.delete(max(open_bucket_start, 0), TIMESTAMP_MAX)
     for bucket_start in {first, last}:
         if bucket_start < open_bucket_start:
@@ -296,13 +299,18 @@ def ts_createrule(key: Key[Series], name: bytes, *args: bytes) -> Status:
     source, target = require_series(key), require_series(key.sibling(name, is_write=True))
     if compaction_source_of(key.name, source) is not None:
         raise Error("TSDB: the source key already has a source rule")
-    if valid_rules(name, target):
+    if active_compaction_rules(name, target):
         raise Error("TSDB: the destination key already has a dst rule")
     if compaction_source_of(name, target) is not None:
         raise Error("TSDB: the destination key already has a src rule")
-    rules = [rule for rule in valid_rules(key.name, source) if rule.target != name]
-    source.rules = (*rules, CompactionRule(name, aggregation, BucketGrid(duration, alignment)))
-    target.follow(key.name)
+    rules = [
+        rule for rule in active_compaction_rules(key.name, source) if rule.destination_key != name
+    ]
+    source.compaction_rules = (
+        *rules,
+        CompactionRule(name, aggregation, BucketGrid(duration, alignment)),
+    )
+    target.set_compaction_source(key.name)
     return OK
 
 
@@ -310,9 +318,9 @@ def ts_createrule(key: Key[Series], name: bytes, *args: bytes) -> Status:
 def ts_deleterule(key: Key[Series], name: bytes) -> Status:
     """Deletes a compaction rule."""
     source = require_series(key)
-    rules = valid_rules(key.name, source)
-    if name not in [rule.target for rule in rules]:
+    rules = active_compaction_rules(key.name, source)
+    if name not in [rule.destination_key for rule in rules]:
         raise Error("TSDB: compaction rule does not exist")
-    source.rules = tuple(rule for rule in rules if rule.target != name)
-    require_series(key.sibling(name, is_write=True)).follow(None)
+    source.compaction_rules = tuple(rule for rule in rules if rule.destination_key != name)
+    require_series(key.sibling(name, is_write=True)).set_compaction_source(None)
     return OK

@@ -7,7 +7,7 @@ from importlib import import_module
 from typing import Any, Final
 
 from ....extension import Error
-from ....extension.unstable import compare_rows_with
+from ....extension.unstable import dot_products_with_rows
 
 
 def _try_import_numpy() -> Any:
@@ -20,7 +20,7 @@ def _try_import_numpy() -> Any:
 #: Imported with this module, because a command could be interrupted in the middle of an import.
 np: Final = _try_import_numpy()
 #: Rows per matrix multiplication. With many more, NumPy would start its own threads.
-_ROWS_PER_BATCH: Final = 2048
+_ROWS_PER_MATMUL: Final = 2048
 _INT8_MAX: Final = 127
 _WORD_BITS: Final = 64
 
@@ -36,7 +36,7 @@ class Float32Encoding:
 
     name, code, kind = b"f32", 0, "<f4"
 
-    def width(self, dimensions: int) -> int:
+    def encoded_row_length(self, dimensions: int) -> int:
         """Return the number of items of type `kind` in an encoded vector."""
         return dimensions
 
@@ -50,8 +50,8 @@ class Float32Encoding:
 
     def dot_products(self, rows: Any, row: Any, dimensions: int) -> Any:
         """Return the unscaled dot product of each row with `row`."""
-        starts = range(0, len(rows), _ROWS_PER_BATCH)
-        return np.concatenate([rows[start : start + _ROWS_PER_BATCH] @ row for start in starts])
+        starts = range(0, len(rows), _ROWS_PER_MATMUL)
+        return np.concatenate([rows[start : start + _ROWS_PER_MATMUL] @ row for start in starts])
 
     def scale_factor(self, max_component: Any, dimensions: int) -> Any:
         """Return the factor that scales decoded vectors to unit length."""
@@ -80,7 +80,7 @@ class Int8Encoding(Float32Encoding):
         return rows.astype("f4")
 
     def dot_products(self, rows: Any, row: Any, dimensions: int) -> Any:
-        return np.frombuffer(compare_rows_with(rows, row.tobytes(), are_bits=False), "f4")
+        return np.frombuffer(dot_products_with_rows(rows, row.tobytes(), are_bits=False), "f4")
 
     def scale_factor(self, max_component: Any, dimensions: int) -> Any:
         return max_component / np.float32(_INT8_MAX)
@@ -94,11 +94,11 @@ class BinaryEncoding(Float32Encoding):
 
     name, code, kind = b"bin", 2, "u1"
 
-    def width(self, dimensions: int) -> int:
+    def encoded_row_length(self, dimensions: int) -> int:
         return -(-dimensions // _WORD_BITS) * (_WORD_BITS // 8)
 
     def encode(self, unit_vector: Any) -> tuple[Any, float]:
-        row = np.zeros(self.width(len(unit_vector)), self.kind)
+        row = np.zeros(self.encoded_row_length(len(unit_vector)), self.kind)
         packed = np.packbits(unit_vector > 0, bitorder="little")
         row[: len(packed)] = packed
         return row, 0.0
@@ -109,7 +109,9 @@ class BinaryEncoding(Float32Encoding):
 
     def dot_products(self, rows: Any, row: Any, dimensions: int) -> Any:
         # Each differing bit contributes -1 instead of 1.
-        differing_bits = np.frombuffer(compare_rows_with(rows, row.tobytes(), are_bits=True), "f4")
+        differing_bits = np.frombuffer(
+            dot_products_with_rows(rows, row.tobytes(), are_bits=True), "f4"
+        )
         return dimensions - 2 * differing_bits.astype("f8")
 
     def scale_factor(self, max_component: Any, dimensions: int) -> Any:

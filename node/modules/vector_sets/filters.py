@@ -120,7 +120,7 @@ _NOT_PRECEDENCE: Final = 6
 
 
 @frozen
-class Attribute:
+class AttributeReference:
     """A reference to one of the element's attributes."""
 
     name: str
@@ -133,7 +133,7 @@ class FilterExpression:
         self._text = expression.decode("utf-8", "replace")
         #: The expression in postfix order: literals (in tuples), attributes and operators. None
         #: stands for `not`.
-        self._postfix_steps: list[Any] = []
+        self._postfix_program: list[Any] = []
         self._operator_stack: list[str] = []
         needs_value, position = True, 0
         while not _END_OF_INPUT.match(self._text, position):
@@ -153,11 +153,11 @@ class FilterExpression:
             elif needs_value:
                 if token == "[":
                     values, end = self._parse_list(end)
-                    self._postfix_steps.append((values,))
+                    self._postfix_program.append((values,))
                 else:
                     is_attribute = kind == "attribute"
-                    self._postfix_steps.append(
-                        Attribute(token) if is_attribute else (_parse_literal(token),)
+                    self._postfix_program.append(
+                        AttributeReference(token) if is_attribute else (_parse_literal(token),)
                     )
                 needs_value = False
             else:
@@ -165,7 +165,7 @@ class FilterExpression:
             position = end
         if needs_value or _OPEN_PAREN in self._operator_stack:
             raise self._error(None)
-        self._release(-1)
+        self._emit_pending_operators(-1)
 
     def _error(self, position: int | None) -> Error:
         """Return the error for an unknown token at `position`, or for misplaced tokens if it is
@@ -185,24 +185,24 @@ class FilterExpression:
         if needs_value or (token != _CLOSE_PAREN and token not in _OPERATORS):
             raise self._error(None)
         if token == _CLOSE_PAREN:
-            self._release(-1)
+            self._emit_pending_operators(-1)
             if not self._operator_stack:
                 raise self._error(None)
             self._operator_stack.pop()
             return False
         # `2 ** 3 ** 2` is `2 ** 9`.
-        self._release(_OPERATORS[token][0] + (token == "**"))
+        self._emit_pending_operators(_OPERATORS[token][0] + (token == "**"))
         self._operator_stack.append(token)
         return True
 
-    def _release(self, min_precedence: int) -> None:
+    def _emit_pending_operators(self, min_precedence: int) -> None:
         """Emit pending operators of at least this precedence, up to an open parenthesis."""
         while self._operator_stack and self._operator_stack[-1] != _OPEN_PAREN:
             token = self._operator_stack[-1]
             if (_NOT_PRECEDENCE if token == _NOT else _OPERATORS[token][0]) < min_precedence:
                 break
             self._operator_stack.pop()
-            self._postfix_steps.append(None if token == _NOT else _OPERATORS[token][1])
+            self._postfix_program.append(None if token == _NOT else _OPERATORS[token][1])
 
     def _parse_list(self, position: int) -> tuple[list[Any], int]:
         """Parse the list that starts at `position`. Return it and the position after it."""
@@ -229,12 +229,12 @@ class FilterExpression:
         if type(decoded) is not dict:
             return False
         stack: list[Any] = []
-        for step in self._postfix_steps:
+        for step in self._postfix_program:
             if step is None:
                 stack.append(float(not _is_truthy(stack.pop())))
             elif type(step) is tuple:
                 stack.append(step[0])
-            elif type(step) is Attribute:
+            elif type(step) is AttributeReference:
                 value = decoded.get(step.name, decoded)
                 if type(value) is dict:
                     return False

@@ -15,13 +15,13 @@ from ....extension import (
 from .vectors import VectorSet
 
 #: Memory used per member in a reply, excluding its name.
-_REPLY_MEMBER_BYTES: Final = 16
+_REPLY_MEMBER_OVERHEAD_BYTES: Final = 16
 
 
 @command("VCARD key", "readonly fast", complexity="O(1)")
 def vcard(found: VectorSet | None) -> int:
     """Returns the number of elements in a vector set."""
-    return 0 if found is None else len(found.names)
+    return 0 if found is None else len(found.element_names)
 
 
 @command("VDIM key", "readonly fast", complexity="O(1)")
@@ -37,12 +37,12 @@ def vemb(found: VectorSet | None, element: bytes, *options: bytes) -> list[Any] 
     """Returns the vector of an element, or its stored representation with RAW."""
     if options and options[0].upper() != b"RAW":
         raise Error("invalid option")
-    if found is None or element not in found.places:
+    if found is None or element not in found.row_index_by_name:
         return None
     if not options:
         numbers: list[float] = found.vector(element).tolist()
         return numbers
-    row, norm, max_component = found.stored(element)
+    row, norm, max_component = found.raw_vector_data(element)
     is_scaled = found.encoding.name == b"int8"
     return [Status(found.encoding.name), row, norm] + [max_component] * is_scaled
 
@@ -56,7 +56,7 @@ def vgetattr(found: VectorSet | None, element: bytes) -> bytes | None:
 @command("VISMEMBER key element", "readonly", complexity="O(1)")
 def is_member(found: VectorSet | None, element: bytes) -> bool:
     """Returns whether an element is in a vector set."""
-    return found is not None and element in found.places
+    return found is not None and element in found.row_index_by_name
 
 
 @command("VINFO key", "readonly fast", complexity="O(1)")
@@ -68,12 +68,14 @@ def vinfo(found: VectorSet | None) -> dict[Status, Status | int] | None:
         b"quant-type": Status(found.encoding.name),
         b"hnsw-m": found.hnsw_m,
         b"vector-dim": found.dimensions,
-        b"projection-input-dim": 0 if found.projection is None else found.projection.shape[1],
-        b"size": len(found.names),
+        b"projection-input-dim": 0
+        if found.projection_matrix is None
+        else found.projection_matrix.shape[1],
+        b"size": len(found.element_names),
         # There is no graph, but VLINKS shows one layer.
         b"max-level": 0,
         b"attributes-count": len(found.attributes),
-        b"vset-uid": found.number,
+        b"vset-uid": found.uid,
         b"hnsw-max-node-uid": found.add_count,
     }
     return {Status(name): value for name, value in properties.items()}
@@ -85,16 +87,18 @@ def vrandmember(found: VectorSet | None, *args: bytes) -> bytes | list[bytes] | 
     if len(args) > 1:
         raise wrong_arity("vrandmember")
     if not args:
-        return None if found is None else random_generator().choice(found.names)
+        return None if found is None else random_generator().choice(found.element_names)
     requested_count = parse_integer(args[0])
     if requested_count is None:
         raise Error("COUNT value is not an integer")
     if found is None or not requested_count:
         return []
     if requested_count > 0:
-        return random_generator().sample(found.names, min(requested_count, len(found.names)))
-    budget().spend(-requested_count, -requested_count * _REPLY_MEMBER_BYTES)
-    return [random_generator().choice(found.names) for _ in range(-requested_count)]
+        return random_generator().sample(
+            found.element_names, min(requested_count, len(found.element_names))
+        )
+    budget().spend(-requested_count, -requested_count * _REPLY_MEMBER_OVERHEAD_BYTES)
+    return [random_generator().choice(found.element_names) for _ in range(-requested_count)]
 
 
 @command("VRANGE key start:string end:string [count]", "readonly", complexity="O(log N + M)")
@@ -112,7 +116,7 @@ def vrange(found: VectorSet | None, start: bytes, end: bytes, *args: bytes) -> l
         raise Error("invalid COUNT value")
     if found is None:
         return []
-    names, first, last = found.sorted_names(), 0, len(found.names)
+    names, first, last = found.sorted_names(), 0, len(found.element_names)
     if start != b"-":
         first = (bisect_left if start[:1] == b"[" else bisect_right)(names, start[1:])
     if end != b"+":

@@ -57,7 +57,7 @@ def _iter_match_batches(
     effort: int,
 ) -> Iterator[tuple[list[_Match], bool]]:
     """Yield batches of matches from the top `effort` elements, and whether more may follow."""
-    scores = snapshot.scores(vector)
+    scores = snapshot.similarity_scores(vector)
     end = min(count if accepts is None else effort, len(scores))
     order: Any = ()
     for start in range(0, end, _FILTER_BATCH_SIZE):
@@ -66,7 +66,7 @@ def _iter_match_batches(
             order = _top_score_indexes(scores, min(8 * (start + _FILTER_BATCH_SIZE), end))
         matches: list[_Match] = []
         for index in order[start : start + _FILTER_BATCH_SIZE].tolist():
-            name, attributes = snapshot.element(index)
+            name, attributes = snapshot.name_and_attributes(index)
             if accepts is None or (attributes is not None and accepts(attributes)):
                 matches.append((name, float(scores[index]), attributes))
                 if len(matches) == count:
@@ -87,14 +87,14 @@ def _find_nearest(
     """Return the best matches in a snapshot of the set, unaffected by concurrent changes."""
     accepts = None if expression is None else FilterExpression(expression)
     cost = vector_set.dimensions + _ELEMENT_COST + _FILTER_BYTE_COST * len(expression or b"")
-    is_slow = may_use_thread and cost * len(vector_set.names) > _INLINE_SEARCH_COST_MAX
+    is_slow = may_use_thread and cost * len(vector_set.element_names) > _INLINE_SEARCH_COST_MAX
     budget().start_timeout()
     matches, has_more = list[_Match](), True
     with vector_set.snapshot() as snapshot:
         batches = _iter_match_batches(snapshot, vector, count, accepts, effort)
         while has_more:
             budget().spend(
-                min(len(vector_set.names), _FILTER_BATCH_SIZE) * len(expression or b"") / 4
+                min(len(vector_set.element_names), _FILTER_BATCH_SIZE) * len(expression or b"") / 4
             )
             batch, has_more = (yield run_in_thread(next, batches)) if is_slow else next(batches)
             matches += batch
@@ -106,12 +106,12 @@ def _parse_query_vector(
 ) -> tuple[Any, Sequence[bytes]]:
     """Return VSIM's query vector and the remaining arguments."""
     if args[0].upper() == b"ELE":
-        if args[1] not in vector_set.places:
+        if args[1] not in vector_set.row_index_by_name:
             raise Error("element not found in set")
         return vector_set.vector(args[1]), args[2:]
     vector, rest = parse_vector(args)
     if len(vector) != vector_set.dimensions:
-        if vector_set.projection is None:
+        if vector_set.projection_matrix is None:
             raise dimension_mismatch_error(vector_set, len(vector))
         check_projection_input(vector_set, len(vector))
         vector = vector_set.project(vector)
@@ -136,7 +136,7 @@ def vsim(key: Key[VectorSet], *args: bytes) -> Generator[Any, Any, Any]:
     count = parse_integer_in_range(_VALID_COUNTS, options.get(b"COUNT", _DEFAULT_COUNT), "COUNT")
     parse_integer_in_range(VALID_EF_VALUES, options.get(b"EF", b"1"), "EF")
     effort = parse_integer_in_range(
-        _VALID_COUNTS, options.get(b"FILTER-EF", b"%d" % len(vector_set.names)), "FILTER-EF"
+        _VALID_COUNTS, options.get(b"FILTER-EF", b"%d" % len(vector_set.element_names)), "FILTER-EF"
     )
     epsilon = parse_float(options.get(b"EPSILON", b"1"))
     if epsilon is None or not epsilon > 0:
@@ -173,7 +173,7 @@ def vlinks(key: Key[VectorSet], element: bytes, *options: bytes) -> Generator[An
     vector_set = key.value
     if len(options) > 1 or (options and options[0].upper() != b"WITHSCORES"):
         raise wrong_arity("vlinks")
-    if vector_set is None or element not in vector_set.places:
+    if vector_set is None or element not in vector_set.row_index_by_name:
         return None
     matches = yield from _find_nearest(
         vector_set, vector_set.vector(element), vector_set.hnsw_m + 1

@@ -15,12 +15,12 @@ from ....extension import Error, SavedParts, Value, check_memory, parse_float, p
 from .encodings import ENCODINGS_BY_CODE, Float32Encoding, np, require_numpy
 
 #: The maximum number of entries in a projection matrix (64 MB).
-_PROJECTION_ENTRIES_MAX: Final = 1 << 24
+_PROJECTION_MATRIX_SIZE_MAX: Final = 1 << 24
 #: Object overhead per set, element and attribute, excluding vectors, strings and dicts.
 _SET_BYTES, _ELEMENT_BYTES, _ATTRIBUTE_BYTES = 720, 96, 96
 _HAS_PROJECTION, _HAS_ATTRIBUTES = 1, 2
 #: RESTORE can set the counter of additions to this value, and a larger one couldn't be loaded.
-_ADD_COUNT_MAX: Final = (1 << 63) - 1
+_ADD_COUNTER_MAX: Final = (1 << 63) - 1
 #: Loaded vectors are sanitized in batches of this size, to limit the size of temporary copies.
 _SANITIZE_BATCH_ROWS: Final = 64
 VALID_HNSW_M: Final = range(4, 4097)
@@ -61,10 +61,10 @@ def _require_finite_norm(vector: Any) -> Any:
 def _norm(vector: Any) -> Any:
     # Don't use matrix multiplication here or in `project`: its rounding depends on the CPU, and
     # replicas must store identical values.
-    return np.float32(np.sqrt(np.square(vector, dtype="f8").sum()))
+    return np.float32(np.sqrt(np.square(vector, dtype="f8").checked_add()))
 
 
-def _encode(encoding: Float32Encoding, vector: Any) -> tuple[Any, float, float]:
+def _normalize_and_encode(encoding: Float32Encoding, vector: Any) -> tuple[Any, float, float]:
     norm = _norm(vector)
     # A zero vector isn't similar to anything.
     norm = norm if norm else np.float32(1)
@@ -74,9 +74,9 @@ def _encode(encoding: Float32Encoding, vector: Any) -> tuple[Any, float, float]:
 
 def projection_matrix(dimensions: int, reduced_dimensions: int) -> Any:
     """Return the projection matrix that Redis uses, made of rows of a Hadamard matrix."""
-    if dimensions * reduced_dimensions > _PROJECTION_ENTRIES_MAX:
+    if dimensions * reduced_dimensions > _PROJECTION_MATRIX_SIZE_MAX:
         raise Error(
-            f"REDUCE supports at most {_PROJECTION_ENTRIES_MAX} numbers, {dimensions} x "
+            f"REDUCE supports at most {_PROJECTION_MATRIX_SIZE_MAX} numbers, {dimensions} x "
             f"{reduced_dimensions}"
         )
     check_memory(4 * dimensions * reduced_dimensions)
@@ -97,109 +97,129 @@ class VectorSet(Value, name="vectorset", version=1000):
     __slots__ = (
         *(
             "_sorted_names",
-            "_rows",
-            "_norms_and_maxima",
-            "_string_bytes",
+            "_encoded_vectors",
+            "_norms_and_max_components",
+            "_name_and_attribute_bytes",
             "add_count",
             "attributes",
             "dimensions",
         ),
-        *("encoding", "hnsw_m", "names", "number", "places", "projection", "_snapshots"),
+        *(
+            "encoding",
+            "hnsw_m",
+            "element_names",
+            "uid",
+            "row_index_by_name",
+            "projection_matrix",
+            "_snapshots",
+        ),
     )
 
     def __init__(
         self, dimensions: int, encoding: Float32Encoding, hnsw_m: int, projection: Any
     ) -> None:
         self.dimensions, self.encoding, self.hnsw_m = dimensions, encoding, hnsw_m
-        self.projection = projection
-        self.names: list[bytes] = []
-        self.places: dict[bytes, int] = {}
+        self.projection_matrix = projection
+        self.element_names: list[bytes] = []
+        self.row_index_by_name: dict[bytes, int] = {}
         self.attributes: dict[bytes, bytes] = {}
-        self._rows = np.zeros((1, encoding.width(dimensions)), encoding.kind)
-        self._norms_and_maxima = np.zeros((1, 2), "<f4")
+        self._encoded_vectors = np.zeros(
+            (1, encoding.encoded_row_length(dimensions)), encoding.kind
+        )
+        self._norms_and_max_components = np.zeros((1, 2), "<f4")
         self._sorted_names: list[bytes] | None = None
-        self._string_bytes = 0
+        self._name_and_attribute_bytes = 0
         self._snapshots: list[VectorSetSnapshot] = []
         #: The number of times a vector was added or updated.
         self.add_count = 0
-        self.number = next(_UID_COUNTER)
+        self.uid = next(_UID_COUNTER)
 
     # --- elements --------------------------------------------------------------------------------
 
     def project(self, vector: Any) -> Any:
         """Reduce a vector's dimensions with this set's projection matrix."""
         with np.errstate(over="ignore", invalid="ignore"):
-            reduced = (self.projection * vector).sum(axis=1, dtype="f8").astype("f4")
+            reduced = (self.projection_matrix * vector).checked_add(axis=1, dtype="f8").astype("f4")
         return _require_finite_norm(reduced)
 
     def add(self, name: bytes, vector: Any) -> bool:
         """Add an element or update its vector. Return whether the element is new."""
-        row, max_component, norm = _encode(self.encoding, vector)
-        index = self.places.get(name)
+        row, max_component, norm = _normalize_and_encode(self.encoding, vector)
+        index = self.row_index_by_name.get(name)
         is_new = index is None
         if index is None:
-            index = len(self.names)
-            if index == len(self._rows):
+            index = len(self.element_names)
+            if index == len(self._encoded_vectors):
                 self._resize(index + index // 2 + 1)
-            self.places[name] = index
-            self.names.append(name)
-            self._string_bytes += len(name)
+            self.row_index_by_name[name] = index
+            self.element_names.append(name)
+            self._name_and_attribute_bytes += len(name)
             self._sorted_names = None
         self._preserve_for_snapshots(index)
-        self._rows[index], self._norms_and_maxima[index] = row, (norm, max_component)
-        self.add_count = min(self.add_count + 1, _ADD_COUNT_MAX)
+        self._encoded_vectors[index], self._norms_and_max_components[index] = (
+            row,
+            (norm, max_component),
+        )
+        self.add_count = min(self.add_count + 1, _ADD_COUNTER_MAX)
         return is_new
 
     def remove(self, name: bytes) -> bool:
         """Remove an element and return whether it existed."""
-        if name not in self.places:
+        if name not in self.row_index_by_name:
             return False
         self.set_attribute(name, b"")
-        index = self.places.pop(name)
+        index = self.row_index_by_name.pop(name)
         self._preserve_for_snapshots(index)
-        self._preserve_for_snapshots(len(self.names) - 1)
-        self._string_bytes -= len(name)
+        self._preserve_for_snapshots(len(self.element_names) - 1)
+        self._name_and_attribute_bytes -= len(name)
         self._sorted_names = None
-        last = self.names.pop()
+        last = self.element_names.pop()
         if last != name:
-            self.names[index], self.places[last] = last, index
-            self._rows[index] = self._rows[len(self.names)]
-            self._norms_and_maxima[index] = self._norms_and_maxima[len(self.names)]
-        if len(self.names) < len(self._rows) // 4:
-            self._resize(len(self._rows) // 2)
+            self.element_names[index], self.row_index_by_name[last] = last, index
+            self._encoded_vectors[index] = self._encoded_vectors[len(self.element_names)]
+            self._norms_and_max_components[index] = self._norms_and_max_components[
+                len(self.element_names)
+            ]
+        if len(self.element_names) < len(self._encoded_vectors) // 4:
+            self._resize(len(self._encoded_vectors) // 2)
         return True
 
     def _resize(self, count: int) -> None:
-        old, filled = (self._rows, self._norms_and_maxima), min(count, len(self._rows))
-        self._rows, self._norms_and_maxima = (
+        old, filled = (
+            (self._encoded_vectors, self._norms_and_max_components),
+            min(count, len(self._encoded_vectors)),
+        )
+        self._encoded_vectors, self._norms_and_max_components = (
             np.zeros((count, each.shape[1]), each.dtype) for each in old
         )
-        self._rows[:filled], self._norms_and_maxima[:filled] = (each[:filled] for each in old)
+        self._encoded_vectors[:filled], self._norms_and_max_components[:filled] = (
+            each[:filled] for each in old
+        )
 
     def set_attribute(self, name: bytes, text: bytes) -> None:
         """Set an element's attributes. An empty string removes them."""
-        self._preserve_for_snapshots(self.places[name])
-        self._string_bytes += len(text) - len(self.attributes.pop(name, b""))
+        self._preserve_for_snapshots(self.row_index_by_name[name])
+        self._name_and_attribute_bytes += len(text) - len(self.attributes.pop(name, b""))
         if text:
             self.attributes[name] = text
 
     def vector(self, name: bytes) -> Any:
         """Return an element's vector, at the precision with which it was stored."""
-        index = self.places[name]
-        (numbers,) = self.encoding.decode(self._rows[index : index + 1], self.dimensions)
-        norm, max_component = self._norms_and_maxima[index].tolist()
+        index = self.row_index_by_name[name]
+        (numbers,) = self.encoding.decode(self._encoded_vectors[index : index + 1], self.dimensions)
+        norm, max_component = self._norms_and_max_components[index].tolist()
         return self.encoding.reconstruct_vector(numbers, max_component, norm)
 
-    def stored(self, name: bytes) -> tuple[bytes, float, float]:
+    def raw_vector_data(self, name: bytes) -> tuple[bytes, float, float]:
         """Return an element's encoded vector, its norm and its largest component."""
-        index = self.places[name]
-        norm, max_component = self._norms_and_maxima[index].tolist()
-        return self._rows[index].tobytes(), norm, max_component
+        index = self.row_index_by_name[name]
+        norm, max_component = self._norms_and_max_components[index].tolist()
+        return self._encoded_vectors[index].tobytes(), norm, max_component
 
     def sorted_names(self) -> list[bytes]:
         """Return all elements in lexicographic order."""
         if self._sorted_names is None:
-            self._sorted_names = sorted(self.names)
+            self._sorted_names = sorted(self.element_names)
         return self._sorted_names
 
     # --- search ----------------------------------------------------------------------------------
@@ -207,7 +227,7 @@ class VectorSet(Value, name="vectorset", version=1000):
     @contextmanager
     def snapshot(self) -> Iterator["VectorSetSnapshot"]:
         """Provide a point-in-time view of the set for a search in another thread."""
-        snapshot = VectorSetSnapshot(self, self._rows, self._norms_and_maxima)
+        snapshot = VectorSetSnapshot(self, self._encoded_vectors, self._norms_and_max_components)
         self._snapshots.append(snapshot)
         try:
             yield snapshot
@@ -216,22 +236,22 @@ class VectorSet(Value, name="vectorset", version=1000):
 
     def _preserve_for_snapshots(self, index: int) -> None:
         for snapshot in self._snapshots:
-            snapshot.keep(index)
+            snapshot.preserve_row(index)
 
     # --- persistence ------------------------------------------------------------------------------
 
     def save(self) -> Iterator[int | float | bytes]:
-        yield from (self.dimensions, len(self.names), self.encoding.code | self.hnsw_m << 8)
-        yield _HAS_PROJECTION * (self.projection is not None) | _HAS_ATTRIBUTES
-        if self.projection is not None:
-            yield self.projection.shape[1]
-            yield self.projection.tobytes()
-        for index, name in enumerate(self.names):
+        yield from (self.dimensions, len(self.element_names), self.encoding.code | self.hnsw_m << 8)
+        yield _HAS_PROJECTION * (self.projection_matrix is not None) | _HAS_ATTRIBUTES
+        if self.projection_matrix is not None:
+            yield self.projection_matrix.shape[1]
+            yield self.projection_matrix.tobytes()
+        for index, name in enumerate(self.element_names):
             yield name
             yield self.attributes.get(name, b"")
-            yield self._rows[index].tobytes()
+            yield self._encoded_vectors[index].tobytes()
             yield 1
-            yield _UINT64_STRUCT.unpack(self._norms_and_maxima[index].tobytes())[0]
+            yield _UINT64_STRUCT.unpack(self._norms_and_max_components[index].tobytes())[0]
         yield self.add_count
 
     @classmethod
@@ -249,7 +269,7 @@ class VectorSet(Value, name="vectorset", version=1000):
                 raise ValueError("a projection matrix that does not reduce the dimension")
         rows, sizes, names = bytearray(), bytearray(), []
         attributes: dict[bytes, bytes] = {}
-        row_bytes = encoding.width(dimensions) * np.dtype(encoding.kind).itemsize
+        row_bytes = encoding.encoded_row_length(dimensions) * np.dtype(encoding.kind).itemsize
         for _ in range(count):
             name = parts.string()
             if flags & _HAS_ATTRIBUTES and (text := parts.string()):
@@ -264,71 +284,82 @@ class VectorSet(Value, name="vectorset", version=1000):
             rows += row
             sizes += _UINT64_STRUCT.pack(parts.uint64())
         self = cls(dimensions, encoding, hnsw_m, projection)
-        self.names, self.places = names, {name: index for index, name in enumerate(names)}
-        if len(self.places) != count:
+        self.element_names, self.row_index_by_name = (
+            names,
+            {name: index for index, name in enumerate(names)},
+        )
+        if len(self.row_index_by_name) != count:
             raise ValueError("a duplicate element")
-        self._rows = np.frombuffer(rows, encoding.kind).reshape(count, -1)
-        self._norms_and_maxima = np.nan_to_num(np.frombuffer(sizes, "<f4").reshape(count, 2))
+        self._encoded_vectors = np.frombuffer(rows, encoding.kind).reshape(count, -1)
+        self._norms_and_max_components = np.nan_to_num(
+            np.frombuffer(sizes, "<f4").reshape(count, 2)
+        )
         if not encoding.code:
             # Redis accepts NaN. Here, such a vector isn't similar to anything.
             for start in range(0, count, _SANITIZE_BATCH_ROWS):
-                batch = self._rows[start : start + _SANITIZE_BATCH_ROWS]
+                batch = self._encoded_vectors[start : start + _SANITIZE_BATCH_ROWS]
                 np.clip(np.nan_to_num(batch), -1, 1, out=batch)
-        self._string_bytes = sum(map(len, names))
+        self._name_and_attribute_bytes = sum(map(len, names))
         for name, text in attributes.items():
             self.set_attribute(name, text)
         self.add_count = parts.integer() if version else count
         return self
 
     def estimate_bytes(self, samples: int) -> int:
-        size = self._rows.nbytes + self._norms_and_maxima.nbytes + self._string_bytes
-        if self.projection is not None:
-            size += self.projection.nbytes
-        size += getsizeof(self.places) + getsizeof(self.attributes)
-        size += _ELEMENT_BYTES * len(self.names) + _ATTRIBUTE_BYTES * len(self.attributes)
+        size = (
+            self._encoded_vectors.nbytes
+            + self._norms_and_max_components.nbytes
+            + self._name_and_attribute_bytes
+        )
+        if self.projection_matrix is not None:
+            size += self.projection_matrix.nbytes
+        size += getsizeof(self.row_index_by_name) + getsizeof(self.attributes)
+        size += _ELEMENT_BYTES * len(self.element_names) + _ATTRIBUTE_BYTES * len(self.attributes)
         return int(size) + _SET_BYTES
 
 
 class VectorSetSnapshot:
     """A copy-on-write view of a vector set that another thread can read while it changes.
 
-    The set calls `keep` to save a row before modifying it. Readers must read the live set first and
-    the saved rows second, so that any modified row they saw has already been saved.
+    The set calls `preserve_row` to save a row before modifying it. Readers must read the live set
+    first and the saved rows second, so that any modified row they saw has already been saved.
     """
 
     def __init__(self, vector_set: VectorSet, rows: Any, sizes: Any) -> None:
-        self._vector_set, self._count = vector_set, len(vector_set.names)
+        self._vector_set, self._count = vector_set, len(vector_set.element_names)
         self._rows, self._max_components = rows[: self._count], sizes[: self._count, 1]
         #: Saved rows by index: the name and attributes, the row, and its largest component.
-        self._kept: dict[int, tuple[tuple[bytes, bytes | None], Any, float]] = {}
+        self._preserved_rows: dict[int, tuple[tuple[bytes, bytes | None], Any, float]] = {}
 
-    def keep(self, index: int) -> None:
+    def preserve_row(self, index: int) -> None:
         """Save a row's contents, unless they have been saved already."""
-        if index < self._count and index not in self._kept:
-            self._kept[index] = (
-                self.element(index),
+        if index < self._count and index not in self._preserved_rows:
+            self._preserved_rows[index] = (
+                self.name_and_attributes(index),
                 self._rows[index].copy(),
                 self._max_components[index],
             )
 
-    def element(self, index: int) -> tuple[bytes, bytes | None]:
+    def name_and_attributes(self, index: int) -> tuple[bytes, bytes | None]:
         """Return an element's name and attributes."""
         # Use a slice, because the list may have shrunk.
-        name = b"".join(self._vector_set.names[index : index + 1])
+        name = b"".join(self._vector_set.element_names[index : index + 1])
         present = name, self._vector_set.attributes.get(name)
-        return self._kept[index][0] if index in self._kept else present
+        return self._preserved_rows[index][0] if index in self._preserved_rows else present
 
-    def scores(self, vector: Any) -> Any:
+    def similarity_scores(self, vector: Any) -> Any:
         """Return each element's similarity to a vector, from 0 (opposite) to 1 (same direction)."""
-        scores = self._compare(self._rows, self._max_components, vector)
-        if saved := self._kept.copy():
+        scores = self._similarity_of_rows(self._rows, self._max_components, vector)
+        if saved := self._preserved_rows.copy():
             _, rows, max_component = zip(*saved.values(), strict=True)
-            scores[[*saved]] = self._compare(np.array(rows), np.array(max_component), vector)
+            scores[[*saved]] = self._similarity_of_rows(
+                np.array(rows), np.array(max_component), vector
+            )
         return scores
 
-    def _compare(self, rows: Any, max_component: Any, vector: Any) -> Any:
+    def _similarity_of_rows(self, rows: Any, max_component: Any, vector: Any) -> Any:
         dimensions, encoding = self._vector_set.dimensions, self._vector_set.encoding
-        row, query_max_component, _ = _encode(encoding, vector)
+        row, query_max_component, _ = _normalize_and_encode(encoding, vector)
         products = encoding.dot_products(rows, row, dimensions)
         scales = encoding.scale_factor(max_component, dimensions) * encoding.scale_factor(
             query_max_component, dimensions

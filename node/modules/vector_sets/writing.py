@@ -90,13 +90,13 @@ def vadd(key: Key[VectorSet], *args: bytes) -> bool:
 def _check_dimensions(
     vector_set: VectorSet, dimensions: int, reduced_dimensions: int | None
 ) -> None:
-    if vector_set.projection is None and reduced_dimensions is not None:
+    if vector_set.projection_matrix is None and reduced_dimensions is not None:
         raise Error("cannot add projection to existing set without projection")
-    if vector_set.projection is not None and reduced_dimensions == vector_set.dimensions:
+    if vector_set.projection_matrix is not None and reduced_dimensions == vector_set.dimensions:
         check_projection_input(vector_set, dimensions)
     elif (
         reduced_dimensions is not None
-        or vector_set.projection is not None
+        or vector_set.projection_matrix is not None
         or dimensions != vector_set.dimensions
     ):
         raise dimension_mismatch_error(vector_set, dimensions)
@@ -104,7 +104,7 @@ def _check_dimensions(
 
 def check_projection_input(vector_set: VectorSet, dimensions: int) -> None:
     """Raise Error if the set's projection doesn't accept vectors of this size."""
-    expected = vector_set.projection.shape[1]
+    expected = vector_set.projection_matrix.shape[1]
     if dimensions != expected:
         raise Error(
             f"Input dimension mismatch for projection - got {dimensions} "
@@ -125,7 +125,7 @@ def vrem(key: Key[VectorSet], element: bytes) -> bool:
     vector_set = key.value
     if vector_set is None or not vector_set.remove(element):
         return unchanged(False)
-    if not vector_set.names:
+    if not vector_set.element_names:
         key.value = None
     return True
 
@@ -134,7 +134,7 @@ def vrem(key: Key[VectorSet], element: bytes) -> bool:
 def vsetattr(key: Key[VectorSet], element: bytes, attributes: bytes) -> bool:
     """Sets the JSON attributes of an element, or removes them if the value is empty."""
     vector_set = key.value
-    if vector_set is None or element not in vector_set.places:
+    if vector_set is None or element not in vector_set.row_index_by_name:
         return unchanged(False)
     vector_set.set_attribute(element, attributes)
     return True

@@ -16,24 +16,24 @@ FIRST_READ_BYTES: Final = 479
 _SECOND_READ_BYTES: Final = 16 * 1024
 _READ_MAX_BYTES: Final = 256 * 1024
 #: Limits `discard_input`, so that a client that never stops sending can still be disconnected.
-_DISCARDED_CHUNKS_MAX: Final = 32
+_DISCARD_READS_MAX: Final = 32
 #: After this many bytes of replies, a client's further requests wait until the replies are sent.
-TURN_REPLY_MAX_BYTES: Final = 1024 * 1024
+REPLY_BYTES_PER_TURN_MAX: Final = 1024 * 1024
 
 
 class ProtocolHandler(Protocol):
     """The protocol handler for a client: the node itself for RESP, or an adapter."""
 
-    def receive(self, session: Session, data: bytes) -> bytes:
+    def process_input(self, session: Session, data: bytes) -> bytes:
         """Process input from the client and return the bytes to send, if any."""
 
-    def resume(self, session: Session, reply: bytes, data: bytes) -> bytes:
+    def process_remaining_input(self, session: Session, reply: bytes, data: bytes) -> bytes:
         """Process the input left over by the core, and return `reply` plus any new output."""
 
-    def proceed(self, session: Session) -> bytes:
+    def run_backlog(self, session: Session) -> bytes:
         """Continue after `session.wake()` and return the bytes to send, if any."""
 
-    def disconnect(self, session: Session) -> None:
+    def disconnect_client(self, session: Session) -> None:
         """Release all resources of the client."""
 
 
@@ -41,18 +41,18 @@ class Connection:
     """A non-blocking socket and its session."""
 
     __slots__ = (
-        "_is_plain_socket",
+        "_allows_direct_io",
         "_poller",
         "descriptor",
-        "events",
+        "polled_events",
+        "protocol_handler",
         "read_size",
         "receive",
-        "rest_bytes",
         "send",
-        "service",
         "session",
         "socket",
-        "unsent",
+        "unsent_bytes",
+        "unsent_chunks",
     )
 
     def __init__(
@@ -64,58 +64,62 @@ class Connection:
     ) -> None:
         self.socket = client
         self.descriptor = client.fileno()
-        self.service = handler or machine
+        self.protocol_handler = handler or machine
         #: Whether the core may read and write the descriptor directly. False with TLS, for example.
-        self._is_plain_socket = sockets.is_raw_socket(client)
+        self._allows_direct_io = sockets.is_raw_socket(client)
         self.receive = client.recv
         self.send = client.send
         #: Output that the kernel has not accepted yet.
-        self.unsent: deque[bytes | memoryview] = deque()
-        self.rest_bytes = 0
+        self.unsent_chunks: deque[bytes | memoryview] = deque()
+        self.unsent_bytes = 0
         self.read_size = FIRST_READ_BYTES
         self._poller = poller
         #: The events that the poller reports for the socket, or None if it isn't being polled.
-        self.events: int | None = None
-        self.session = machine.connect(
+        self.polled_events: int | None = None
+        self.session = machine.connect_client(
             address_of(client, remote=True), address_of(client, remote=False)
         )
         self.session.descriptor = self.descriptor
         if handler is None:
-            self.session.turn_bytes = TURN_REPLY_MAX_BYTES
+            self.session.reply_bytes_per_turn_max = REPLY_BYTES_PER_TURN_MAX
         else:
-            self.session.translate = handler.receive
+            self.session.non_resp_handler = handler.process_input
 
-    def set_attached(self, is_attached: bool) -> None:
+    def set_session_attached(self, is_attached: bool) -> None:
         """Become the session's transport and start being polled, or undo both."""
         self.session.transport = self if is_attached else None
-        self.update()
+        self.update_polled_events()
 
-    def update(self) -> None:
+    def update_polled_events(self) -> None:
         """Derive `events` and `is_direct` from the state and the pending input and output."""
-        session, old_events = self.session, self.events
+        session, old_events = self.session, self.polled_events
         events: int | None = None
         # The poller would report a broken socket in every pass.
         if session.state != BROKEN and session.transport is self:
             # Pause a client that has too many held replies, or too much input while it is blocked.
             is_paused = session.held_reply_bytes > HELD_REPLY_MAX_BYTES or (
                 session.wait is not None
-                and session.stream.pending_bytes > session.wait.input_max_bytes
+                and session.stream.pending_bytes > session.wait.buffered_input_max_bytes
             )
             events = READABLE if session.state == OPEN and not is_paused else 0
             # A client that has used up its turn continues after the others, once it is writable.
-            if self.unsent or (session.has_runnable_requests and not is_paused):
+            if self.unsent_chunks or (session.has_runnable_requests and not is_paused):
                 events |= WRITABLE
         if events == old_events:
             return
-        # After a partial write, the core clears `is_direct` itself until the rest is in `unsent`.
-        self.events, session.is_direct = events, self._is_plain_socket and events == READABLE
+        # After a partial write, the core clears `is_direct` itself until the rest is in
+        # `unsent_chunks`.
+        self.polled_events, session.is_direct = (
+            events,
+            self._allows_direct_io and events == READABLE,
+        )
         if events is None:
             self._poller.forget(self.descriptor)
             return
         if old_events is None:
             self._poller.watch(self.descriptor, writable=False)
         elif events & ~old_events & READABLE:
-            session.wake()  # Push messages may have been waiting behind held replies.
+            session.notify_runtime()  # Push messages may have been waiting behind held replies.
         if old_events is not None or events != READABLE:
             readable, writable = bool(events & READABLE), bool(events & WRITABLE)
             self._poller.change(self.descriptor, writable=writable, readable=readable)
@@ -124,7 +128,7 @@ class Connection:
     def is_finished(self) -> bool:
         """Whether the connection has nothing left to do, and should be closed."""
         session = self.session
-        if session.state == OPEN or self.unsent or session.held_reply_bytes:
+        if session.state == OPEN or self.unsent_chunks or session.held_reply_bytes:
             return session.state == CLOSED
         return session.state >= DRAINING or not (
             session.has_runnable_requests or _has_requests_surviving_hangup(session)
@@ -134,7 +138,7 @@ class Connection:
         """Handle EOF. The client's remaining output is sent before the socket is closed."""
         if self.session.state == OPEN:
             self.session.state = PEER_CLOSED
-        elif not (self.events or 0) & READABLE:
+        elif not (self.polled_events or 0) & READABLE:
             self.on_failure()  # The client has stopped reading as well.
 
     def on_failure(self) -> None:
@@ -145,12 +149,12 @@ class Connection:
             if _has_requests_surviving_hangup(session) and session.state <= BROKEN
             else CLOSED
         )
-        self.unsent.clear()
-        self.rest_bytes = session.output_bytes = 0
+        self.unsent_chunks.clear()
+        self.unsent_bytes = session.output_bytes = 0
 
-    def divert(self) -> tuple[sockets.Socket, sockets.Socket]:
+    def rebind_to_socket_pair(self) -> tuple[sockets.Socket, sockets.Socket]:
         """Move to a new local socket. Return the original connection and the new peer."""
-        socket_pair = sockets.divert_to_local_peer(self.socket)
+        socket_pair = sockets.rebind_to_socket_pair(self.socket)
         self.descriptor = self.session.descriptor = self.socket.fileno()
         return socket_pair
 
@@ -175,24 +179,24 @@ class Connection:
         """
         # This usually ends with BlockingIOError. After any other error, the output is lost anyway.
         with suppress(OSError):
-            for _ in range(_DISCARDED_CHUNKS_MAX):
+            for _ in range(_DISCARD_READS_MAX):
                 if not self.receive(_READ_MAX_BYTES):
                     return
 
-    def queue(self, data: bytes | memoryview) -> None:
-        self.unsent.append(data)
-        self.rest_bytes += len(data)
+    def queue_output(self, data: bytes | memoryview) -> None:
+        self.unsent_chunks.append(data)
+        self.unsent_bytes += len(data)
 
     def send_unsent(self) -> None:
         """Send all queued output, or raise BlockingIOError when the socket buffer is full."""
-        while self.unsent:
-            data = self.unsent[0]
+        while self.unsent_chunks:
+            data = self.unsent_chunks[0]
             sent = self.send(data)
-            self.rest_bytes -= sent
+            self.unsent_bytes -= sent
             if sent == len(data):
-                self.unsent.popleft()
+                self.unsent_chunks.popleft()
             else:
-                self.unsent[0] = memoryview(data)[sent:]
+                self.unsent_chunks[0] = memoryview(data)[sent:]
 
 
 def _has_requests_surviving_hangup(session: Session) -> bool:

@@ -19,7 +19,7 @@ from ...dispatch.session import Session
 from ...protocol_events import Observers, ProtocolEvent
 
 #: Setting this environment variable to 1 disables containment. The tests do so to catch every bug.
-FATAL_BUGS_VARIABLE: Final = "CLUSTRIO_FATAL_BUGS"
+FATAL_BUGS_ENV_VAR: Final = "CLUSTRIO_FATAL_BUGS"
 
 Task = Callable[[], Awaitable[None]]
 
@@ -36,7 +36,7 @@ class BugContainment:
         pass
 
     def __exit__(self, kind: object, failure: BaseException | None, traceback: object) -> bool:
-        if not isinstance(failure, Exception) or os.environ.get(FATAL_BUGS_VARIABLE) == "1":
+        if not isinstance(failure, Exception) or os.environ.get(FATAL_BUGS_ENV_VAR) == "1":
             return False
         self._log.exception("Serving a client failed", failure)
         self._on_bug()
@@ -63,7 +63,7 @@ def stop_on_failed_assertions(observers: Observers) -> None:
         if isinstance(event, AssertionFailed):
             raise FailedAssertionError(event.rule)
 
-    if os.environ.get(FATAL_BUGS_VARIABLE) == "1":
+    if os.environ.get(FATAL_BUGS_ENV_VAR) == "1":
         observers.append(stop)
 
 
@@ -84,7 +84,7 @@ class ClientTasks:
     """Runs tasks that each serve one client, and sends their output when they end."""
 
     def __init__(self, flush_awake: Callable[[], None]) -> None:
-        self._flush_awake = flush_awake
+        self._flush_woken_clients = flush_awake
         self._send_channel, self._receive_channel = trio.open_memory_channel[tuple[Session, Task]](
             inf
         )
@@ -104,4 +104,4 @@ class ClientTasks:
         with contain_client_bugs(session):
             await task()
         # This can run other clients' requests, so it must stay outside the containment.
-        self._flush_awake()
+        self._flush_woken_clients()

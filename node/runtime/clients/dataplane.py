@@ -2,16 +2,17 @@
 
 The loop runs in *passes*. Each pass polls the client sockets, reads the ready ones, executes their
 requests and sends the replies, using only plain function calls. The core (`Loop.serve`) handles the
-common cases. It hands everything else back to `DataPlane._complete`: listeners, TLS, partial
-requests, blocked clients and full socket buffers. The pure-Python core hands back all events.
+common cases. It hands everything else back to `DataPlane._finish_pass_in_python`: listeners, TLS,
+partial requests, blocked clients and full socket buffers. The pure-Python core hands back all
+events.
 
 The loop has two entry points:
 
 * While other trio tasks (bus, timers, replication) are busy, the `DataPlane.run` task takes turns
   with them, as described in `scheduler.py`. After each pass it keeps polling for a fraction of a
   millisecond, in case a client sends its next request immediately.
-* While all tasks are waiting, `idle.py` calls `DataPlane.serve_idle`, which avoids the overhead of
-  trio's scheduler altogether.
+* While all tasks are waiting, `idle.py` calls `DataPlane.serve_while_trio_idle`, which avoids the
+  overhead of trio's scheduler altogether.
 
 Replies are sent together at the end of each pass, or later if they are held. If they were sent one
 by one, each would wake a client that had just gone to sleep, which costs more than the rest of the
@@ -26,15 +27,15 @@ import trio
 
 from ...core import (
     HELD_REPLY_MAX_BYTES,
+    HOT_KEY_SAMPLE_BYTES,
     IS_COMPILED,
-    LINGER_S,
-    SAMPLE_BYTES,
-    SAMPLED_READS,
+    READS_PER_HOT_KEY_SAMPLE,
+    REQUEST_POLL_LINGER_S,
     DataPlaneBase,
     HeldReplies,
 )
-from ...core.loop.held_replies import ReplyGuard
-from ...core.loop.loop import PendingWork, Unfinished, Unsent
+from ...core.loop.held_replies import DurabilityGuard
+from ...core.loop.loop import PendingWork, UnfinishedInput, UnsentOutput
 from ...dispatch.request_stats import RequestStats
 from ...dispatch.session import CLOSED, DRAINING, ClientKind, Session
 from ...features.client_eviction import ClientEviction
@@ -54,7 +55,7 @@ from .scheduler import Scheduler
 #: With fewer ready clients, waking another thread costs more than it saves.
 _IO_THREADS_MIN_CLIENTS: Final = 4
 #: The longest time to wait for clients when trio has no deadline.
-_IDLE_MAX_S: Final = 3600.0
+_IDLE_POLL_TIMEOUT_MAX_S: Final = 3600.0
 
 
 class DataPlane(DataPlaneBase):
@@ -67,51 +68,61 @@ class DataPlane(DataPlaneBase):
         self._client_eviction = machine.parts[ClientEviction]
         self.poller = polling.Poller()
         self.poll = self.poller.poll
-        self.epoll = self.poller.epoll
+        self.epoll_fd = self.poller.epoll
         self.connections: dict[int, Connection] = {}
         #: The sessions, indexed by file descriptor. The core uses this list to read most requests
         #: and send most replies without calling Python.
         self._sessions: list[Session | None] = []
-        self._loop = machine.loop
+        self._loop = machine.request_loop
         #: Called before the replies of a pass are sent, so that the writes they acknowledge can be
         #: written to disk first.
-        self.before_sending = None
+        self.before_sending_replies = None
         #: The replies that Python has produced in the current pass. The core buffers its own.
-        self._replies: list[tuple[Session, bytes]] = []
+        self._buffered_replies: list[tuple[Session, bytes]] = []
         #: Whether a pass is running.
         self._is_serving = False
         #: Clients that need attention without having sent a request, for example because a push
         #: message is queued for them or they were unblocked.
-        self.awake = machine.clients.awake
+        self.clients_with_output = machine.clients.ready_sessions
         #: Callbacks for sockets that are not clients: listeners, the link to a primary.
-        self._readers: dict[int, Callable[[], None]] = {}
+        self._reader_callbacks: dict[int, Callable[[], None]] = {}
         #: Listeners that are ignored until the next tick because we ran out of file descriptors.
         self._paused_listeners: set[int] = set()
-        machine.ticks.append(self._resume_listeners)
+        machine.tick_callbacks.append(self._resume_listeners)
         #: Clients that the core has handed back in this pass, each with its replies so far and its
         #: unprocessed input.
-        self._unfinished: deque[tuple[Session, bytes | None, bytes]] = deque()
+        self._input_returned_by_core: deque[tuple[Session, bytes | None, bytes]] = deque()
         #: The number of reads in Python until the next one is sampled for hot key detection.
-        self._reads_until_sample = SAMPLED_READS
+        self._reads_until_hot_key_sample = READS_PER_HOT_KEY_SAMPLE
         self.scheduler = Scheduler(
-            machine.chores, self._interrupt, lambda: self._stats.reads + self._loop.reads
+            machine.chores,
+            self._interrupt_core_loop,
+            lambda: self._stats.reads + self._loop.read_count,
         )
         logins = machine.parts[PendingLogins]
         self._resp_logins, self._http_logins = (
             LoginQueue(
-                name, machine, port, self.scheduler, self.serve, lambda: self.is_in_long_command
+                name,
+                machine,
+                port,
+                self.scheduler,
+                self.run_one_pass,
+                lambda: self.is_in_long_command,
             )
-            for name, port in (("logins", logins.resp), ("http_logins", logins.http))
+            for name, port in (
+                ("logins", logins.resp_port_logins),
+                ("http_logins", logins.http_port_logins),
+            )
         )
-        self.is_interrupted = False
-        self._wakeup: LoopWaker | None = None
+        self.must_return_to_scheduler = False
+        self._loop_waker: LoopWaker | None = None
         #: Whether `run` is active.
         self.is_running = False
-        self._idle_failure: BaseException | None = None
+        self._idle_serving_exception: BaseException | None = None
         #: Whether trio is idle and this loop is waiting on its behalf. See `idle.py`.
-        self.is_idle = False
-        #: The session whose long-running command has called `serve_while_busy`.
-        self._busy_session: Session | None = None
+        self.is_waiting_for_trio = False
+        #: The session whose long-running command has called `serve_during_long_command`.
+        self._long_command_session: Session | None = None
         #: Called with each new connection. An embedded server uses it to inject latency.
         self.on_connection: Callable[[Connection], None] | None = None
 
@@ -127,14 +138,15 @@ class DataPlane(DataPlaneBase):
         """Accept clients from a listening socket.
 
         `admit` returns an error message to reject a client, or None to accept it. Accepted sockets
-        are passed to `add`, which defaults to `DataPlane.add`. See `Acceptor` for `capacity`.
+        are passed to `add`, which defaults to `DataPlane.add_client`. See `Acceptor` for
+        `capacity`.
         """
         listener.setblocking(False)
         log, config = self.machine.log, self.machine.config
         accept = Acceptor(
             listener,
             admit,
-            add or self.add,
+            add or self.add_client,
             self._pause_listener,
             log,
             self._stats,
@@ -159,12 +171,12 @@ class DataPlane(DataPlaneBase):
 
     def add_reader(self, descriptor: int, on_readable: Callable[[], None]) -> None:
         """Call `on_readable` in every pass in which the given non-client socket is readable."""
-        self._readers[descriptor] = on_readable
+        self._reader_callbacks[descriptor] = on_readable
         self.poller.watch(descriptor, writable=False)
 
     def remove_reader(self, descriptor: int) -> None:
         """Stop watching a socket that is about to be closed. This method is idempotent."""
-        if self._readers.pop(descriptor, None) is None:
+        if self._reader_callbacks.pop(descriptor, None) is None:
             return
         if descriptor in self._paused_listeners:
             self._paused_listeners.remove(descriptor)
@@ -174,14 +186,16 @@ class DataPlane(DataPlaneBase):
     @property
     def is_in_long_command(self) -> bool:
         """Whether other clients are being served from within a long-running command."""
-        return self._busy_session is not None
+        return self._long_command_session is not None
 
-    def add(self, client: sockets.Socket, handler: ProtocolHandler | None = None) -> Session:
+    def add_client(self, client: sockets.Socket, handler: ProtocolHandler | None = None) -> Session:
         """Start serving a connected client, using RESP unless `handler` is given."""
         client.setblocking(False)
         connection = Connection(client, self.machine, self.poller, handler)
         self._register(connection)
-        (self._resp_logins if handler is None else self._http_logins).add(connection)
+        (self._resp_logins if handler is None else self._http_logins).throttle_connection(
+            connection
+        )
         if self.on_connection is not None:
             self.on_connection(connection)
         return connection.session
@@ -191,15 +205,15 @@ class DataPlane(DataPlaneBase):
         missing = connection.descriptor + 1 - len(self._sessions)
         self._sessions += [None] * missing
         self._sessions[connection.descriptor] = connection.session
-        connection.set_attached(True)
+        connection.set_session_attached(True)
 
     def _unregister(self, connection: Connection) -> None:
-        self._loop.pause()
-        connection.set_attached(False)
+        self._loop.pause_io_threads()
+        connection.set_session_attached(False)
         del self.connections[connection.descriptor]
         self._sessions[connection.descriptor] = None
 
-    def divert(self, connection: Connection) -> tuple[sockets.Socket, sockets.Socket]:
+    def split_for_proxying(self, connection: Connection) -> tuple[sockets.Socket, sockets.Socket]:
         """Cut a connection in two, so that the caller can forward its data.
 
         Returns the socket that leads to the client, and the socket that leads to this node. The
@@ -207,7 +221,7 @@ class DataPlane(DataPlaneBase):
         """
         self._unregister(connection)
         try:
-            return connection.divert()
+            return connection.rebind_to_socket_pair()
         finally:
             self._register(connection)
 
@@ -220,7 +234,7 @@ class DataPlane(DataPlaneBase):
         # New threads inherit the signal mask. Block all signals for them, so that signals are
         # delivered to the main thread and wake it up.
         with signals.block_all_signals():
-            self._loop.use_threads(count - 1, min_ready_clients)
+            self._loop.start_io_threads(count - 1, min_ready_clients)
         started = 1 + len(self._loop.thread_io_counts)
         if started < count:
             core = "" if IS_COMPILED else ": additional threads require the compiled core"
@@ -232,15 +246,15 @@ class DataPlane(DataPlaneBase):
         """Serve until cancelled."""
         self.is_running = True
         # Create this now, because no file descriptors may be available when it is needed.
-        self._wakeup = wakeup = LoopWaker(self)
+        self._loop_waker = wakeup = LoopWaker(self)
         try:
             with trio.CancelScope() as self._cancel_scope:
                 await self._serve_forever()
-            if self._idle_failure is not None:
-                raise self._idle_failure
+            if self._idle_serving_exception is not None:
+                raise self._idle_serving_exception
         finally:
             self.is_running = False
-            self._wakeup = None
+            self._loop_waker = None
             wakeup.close()
 
     async def _serve_forever(self) -> None:
@@ -249,33 +263,37 @@ class DataPlane(DataPlaneBase):
         while True:
             self._ensure_next_pass()
             await self.poller.wait()
-            scheduler.start_slice()
+            scheduler.start_time_slice()
             while self.serve_until(scheduler.slice_deadline_ns):
                 if clocks.monotonic_ns() < scheduler.slice_deadline_ns:
                     continue
                 if not scheduler.waiting_chores:
-                    break  # Yield to trio. If its tasks are all waiting, `serve_idle` takes over.
+                    # Yield to trio. If its tasks are all waiting, `serve_while_trio_idle` takes
+                    # over.
+                    break
                 # A chore is waiting, so yield without waiting for the poller. The wakeup event
                 # needed to resume would look like a request and hide a gap in the traffic.
                 await trio.lowlevel.checkpoint()
-                scheduler.start_slice()
+                scheduler.start_time_slice()
 
-    def serve_idle(self, trio_poller_fd: int, seconds: float, idle_s: Callable[[], float]) -> None:
+    def serve_while_trio_idle(
+        self, trio_poller_fd: int, seconds: float, idle_s: Callable[[], float]
+    ) -> None:
         """Serve clients until `seconds` have passed or a trio task has work to do.
 
         `trio_poller_fd` is the descriptor of trio's poller, which becomes readable when a task has
         I/O to handle. `idle_s` returns the remaining idle time, which a request can shorten by
         waking a task or setting a deadline.
         """
-        self.is_idle = True
+        self.is_waiting_for_trio = True
         self.add_reader(trio_poller_fd, self._stop_idle_serving)
         try:
-            while self.is_idle and seconds > 0:
-                seconds = min(seconds, _IDLE_MAX_S)
+            while self.is_waiting_for_trio and seconds > 0:
+                seconds = min(seconds, _IDLE_POLL_TIMEOUT_MAX_S)
                 deadline_ns = clocks.monotonic_ns() + int(seconds * 1e9)
                 wants_gap, pending_work = (
                     bool(self.scheduler.waiting_chores),
-                    self._serve(deadline_ns, seconds),
+                    self._run_passes_and_chores(deadline_ns, seconds),
                 )
                 # Either the time is up or trio has work to do. Only go on if Python code has run,
                 # in which case the idle time may have changed.
@@ -287,24 +305,24 @@ class DataPlane(DataPlaneBase):
         except BaseException as failure:
             # We were called by trio's clock, and an exception there would make trio abandon all
             # tasks. Let `run` raise it instead.
-            self._idle_failure, self.is_running = failure, False
+            self._idle_serving_exception, self.is_running = failure, False
             self._cancel_scope.cancel()
         finally:
             self.remove_reader(trio_poller_fd)
-            self.is_idle = False
+            self.is_waiting_for_trio = False
             self._ensure_next_pass()
 
     def _stop_idle_serving(self) -> None:
-        self.is_idle = False
+        self.is_waiting_for_trio = False
 
     def serve_until(self, deadline_ns: int) -> bool:
         """Serve ready clients until `deadline_ns` at the latest.
 
         Return False if none were ready.
         """
-        return self._serve(deadline_ns, LINGER_S) is not None
+        return self._run_passes_and_chores(deadline_ns, REQUEST_POLL_LINGER_S) is not None
 
-    def _serve(self, deadline_ns: int, wait_s: float) -> PendingWork | None:
+    def _run_passes_and_chores(self, deadline_ns: int, wait_s: float) -> PendingWork | None:
         """Let the core run passes, finish its last pass in Python, and run waiting chores.
 
         Returns the work that the core handed back, or None if no client was ready within `wait_s`
@@ -318,31 +336,31 @@ class DataPlane(DataPlaneBase):
                 min(deadline_ns, scheduler.chore_due_ns()),
                 scheduler.min_traffic_gap_s(),
             )
-        self._is_serving, self.is_interrupted = True, False
+        self._is_serving, self.must_return_to_scheduler = True, False
         try:
             pending_work = self._loop.serve(self, self._sessions_for_core(), deadline_ns, wait_s)
             if pending_work is not None:
-                self._complete(*pending_work)
+                self._finish_pass_in_python(*pending_work)
             has_chores = wants_gap and bool(scheduler.waiting_chores)
             if has_chores:
-                self._look_at_clock()
+                self._update_cached_time()
                 scheduler.run_chores(is_gap=pending_work is None)
             if has_chores or scheduler.ready_callbacks:
                 # Run pending callbacks, and send any output that the chores have produced.
-                self._complete([], [], [])
+                self._finish_pass_in_python([], [], [])
             return ([], [], []) if wants_gap and pending_work is None else pending_work
         finally:
             self._is_serving = False
 
-    def _interrupt(self) -> None:
+    def _interrupt_core_loop(self) -> None:
         """Make the core return after the current pass, or start a pass if none is running."""
-        self.is_interrupted = True
+        self.must_return_to_scheduler = True
         if not self._is_serving:
             self._ensure_next_pass()
 
     def _ensure_next_pass(self) -> None:
         """Wake the loop if a callback or chore is waiting for the next pass."""
-        wakeup = self._wakeup
+        wakeup = self._loop_waker
         if (
             (self.scheduler.ready_callbacks or self.scheduler.waiting_chores)
             and wakeup
@@ -351,17 +369,17 @@ class DataPlane(DataPlaneBase):
             # `tuple` serves as a no-op callback: only the wakeup itself matters.
             wakeup.schedule(tuple)
 
-    def serve(self, events: list[tuple[int, int]]) -> None:
+    def run_one_pass(self, events: list[tuple[int, int]]) -> None:
         """Run one pass for the given events, without polling."""
         with FATAL_ON_ERROR:
-            self._look_at_clock()
-            self._complete(*self._loop.read(events, self._sessions_for_core()))
+            self._update_cached_time()
+            self._finish_pass_in_python(*self._loop.read(events, self._sessions_for_core()))
 
     def _sessions_for_core(self) -> list[Session | None]:
         """Return the sessions that the core may serve: none if output limits are strict."""
-        return [] if self._output_limits.checks_before_sending else self._sessions
+        return [] if self._output_limits.must_check_before_sending else self._sessions
 
-    def _look_at_clock(self) -> None:
+    def _update_cached_time(self) -> None:
         """Update the node's cached time."""
         clock, cluster = self.machine.clock, self.machine.cluster
         update_clock(clock)
@@ -370,34 +388,34 @@ class DataPlane(DataPlaneBase):
             # cluster check before we serve any request.
             cluster.tick()
 
-    def serve_while_busy(self, session: Session) -> None:
+    def serve_during_long_command(self, session: Session) -> None:
         """Serve other clients during a long-running command of `session`, without blocking.
 
         This runs a nested pass. `session` itself is not served until its command has finished, and
         the node's clock doesn't advance.
         """
-        outer_session, self._busy_session = self._busy_session, session
+        outer_session, self._long_command_session = self._long_command_session, session
         try:
             # Finish the outer pass first, so that requests and replies stay in order.
-            unfinished, unsent = self._loop.settle(session)
+            unfinished, unsent = self._loop.take_pending_work(session)
             self._queue_unsent(unsent)
-            self._unfinished.extend(unfinished)
+            self._input_returned_by_core.extend(unfinished)
             self._process_unfinished_input()
             self._send_replies()
             self._serve_ready(
                 [event for event in self.poller.poll(0) if event[0] != session.descriptor]
             )
             self._send_replies()
-            self.flush_awake()
+            self.flush_woken_clients()
         finally:
-            self._busy_session = outer_session
+            self._long_command_session = outer_session
             self._ensure_next_pass()
 
-    def _complete(
+    def _finish_pass_in_python(
         self,
         events: list[tuple[int, int]],
-        unfinished: Unfinished,
-        unsent: Unsent,
+        unfinished: UnfinishedInput,
+        unsent: UnsentOutput,
     ) -> None:
         """Finish a pass by handling everything that the core has handed back.
 
@@ -409,37 +427,37 @@ class DataPlane(DataPlaneBase):
         if unsent:
             self._queue_unsent(unsent)
         if unfinished or events:
-            self._look_at_clock()
+            self._update_cached_time()
         if unfinished:
-            self._unfinished.extend(unfinished)
+            self._input_returned_by_core.extend(unfinished)
             self._process_unfinished_input()
         if events:
             self._serve_ready(events)
         self._send_replies()
-        if self.awake or self.scheduler.ready_callbacks:
-            self.flush_awake()
+        if self.clients_with_output or self.scheduler.ready_callbacks:
+            self.flush_woken_clients()
         # Collect the statistics that the core has accumulated.
-        for start in loop.samples:
-            stats.hot_keys.sample(start, self.machine.gate.find)
-        loop.samples.clear()
-        stats.reads += loop.reads
+        for start in loop.hot_key_samples:
+            stats.hot_keys.sample(start, self.machine.gate.find_command)
+        loop.hot_key_samples.clear()
+        stats.reads += loop.read_count
         stats.writes += loop.writes
         stats.input_bytes += loop.input_bytes
         stats.output_bytes += loop.output_bytes
-        stats.event_loop_cycles += loop.passes + 1
-        loop.reads = loop.writes = loop.input_bytes = loop.output_bytes = loop.passes = 0
+        stats.event_loop_cycles += loop.pass_count + 1
+        loop.read_count = loop.writes = loop.input_bytes = loop.output_bytes = loop.pass_count = 0
 
     def _process_unfinished_input(self) -> None:
         """Process the input that the core has read but not executed.
 
-        This method is reentrant: a long-running command calls it again, via `serve_while_busy`, for
-        the remaining clients.
+        This method is reentrant: a long-running command calls it again, via
+        `serve_during_long_command`, for the remaining clients.
         """
-        while self._unfinished:
-            session, reply, rest = self._unfinished.popleft()
+        while self._input_returned_by_core:
+            session, reply, rest = self._input_returned_by_core.popleft()
             if session.transport is None or (reply is None and session.state >= DRAINING):
                 continue  # The client has disconnected, or will after its last reply.
-            self._client_eviction.note(len(rest), session)
+            self._client_eviction.record_buffer_growth(len(rest), session)
             handler = session.transport.service
             if reply is None:
                 self._buffer_reply(session, handler.receive(session, rest))
@@ -453,7 +471,7 @@ class DataPlane(DataPlaneBase):
         for descriptor, mask in events:
             connection = connections.get(descriptor)
             if connection is None:
-                on_readable = self._readers.get(descriptor)
+                on_readable = self._reader_callbacks.get(descriptor)
                 if on_readable is not None:
                     on_readable()
                 continue
@@ -465,50 +483,51 @@ class DataPlane(DataPlaneBase):
                 connection.session.held_reply_bytes > HELD_REPLY_MAX_BYTES
                 and not mask & ERROR_OR_HANGUP
             ):
-                connection.update()
+                connection.update_polled_events()
                 continue
             try:
                 data = connection.receive(connection.read_size)
             except (BlockingIOError, InterruptedError):
                 continue
             except OSError:
-                self._on_broken(connection)
+                self._on_socket_failure(connection)
                 continue
             reads += 1
             if not data:
                 connection.on_eof()
-                self._close_or_update(connection)
+                self._close_or_update_events(connection)
                 continue
             if len(data) >= connection.read_size:
                 data = connection.receive_more(data)
             connection.session.received_bytes += len(data)
-            self._client_eviction.note(len(data), connection.session)
+            self._client_eviction.record_buffer_growth(len(data), connection.session)
             self._buffer_reply(
-                connection.session, connection.service.receive(connection.session, data)
+                connection.session,
+                connection.protocol_handler.process_input(connection.session, data),
             )
         stats = self._stats
-        self._reads_until_sample -= reads
-        if self._reads_until_sample < 0:
-            self._reads_until_sample = SAMPLED_READS
-            self._loop.samples.append(data[:SAMPLE_BYTES])
+        self._reads_until_hot_key_sample -= reads
+        if self._reads_until_hot_key_sample < 0:
+            self._reads_until_hot_key_sample = READS_PER_HOT_KEY_SAMPLE
+            self._loop.hot_key_samples.append(data[:HOT_KEY_SAMPLE_BYTES])
         stats.reads += reads
 
-    def flush_awake(self) -> None:
+    def flush_woken_clients(self) -> None:
         """Run pending callbacks, send push messages and resume unblocked clients."""
         machine = self.machine
         deferred: list[Session] = []
-        while machine.clients.awake or self.scheduler.ready_callbacks:
+        while machine.clients.ready_sessions or self.scheduler.ready_callbacks:
             self.scheduler.run_ready_callbacks()
             awake = machine.clients.pop_ready_sessions()
             for session in awake:
                 connection = session.transport
                 if connection is None:
                     continue
-                if session is self._busy_session:
+                if session is self._long_command_session:
                     deferred.append(session)
                     continue
                 if session.state == CLOSED:
-                    self.close(connection)
+                    self.close_connection(connection)
                     continue
                 if (
                     session.held_reply_bytes > HELD_REPLY_MAX_BYTES
@@ -520,9 +539,9 @@ class DataPlane(DataPlaneBase):
                     self._buffer_reply(session, reply)
                     connection.update()
                 else:
-                    self._close_or_update(connection)
+                    self._close_or_update_events(connection)
             self._send_replies()
-        machine.clients.awake.extend(deferred)
+        machine.clients.ready_sessions.extend(deferred)
 
     # --- replies ---------------------------------------------------------------------------------
 
@@ -531,34 +550,36 @@ class DataPlane(DataPlaneBase):
         if session.wait is not None and session.transport is not None:
             session.transport.update()
         if reply:
-            self._replies.append((session, reply))
+            self._buffered_replies.append((session, reply))
         elif session.state == DRAINING and session.transport is not None:
-            self._close_or_update(session.transport)
+            self._close_or_update_events(session.transport)
 
     def _send_replies(self) -> None:
-        """Call `before_sending`, then send the replies of this pass."""
-        loop, held, replies = self._loop, self._loop.held, self._replies
-        if not (replies or loop.has_replies or (held is not None and held.is_due)):
+        """Call `before_sending_replies`, then send the replies of this pass."""
+        loop, held, replies = self._loop, self._loop.held_replies, self._buffered_replies
+        if not (replies or loop.has_replies or (held is not None and held.has_released_replies)):
             return
-        if self.before_sending is not None:
-            self.before_sending()
+        if self.before_sending_replies is not None:
+            self.before_sending_replies()
         # The writes of this pass are now in the AOF, so the guard can determine the offset that its
         # replies must wait for.
         if held is not None and (
-            loop.needs_guard or any(each.required_pass for each, _ in replies)
+            loop.needs_guard or any(each.reply_depends_on_pass for each, _ in replies)
         ):
-            held.end_pass()
+            held.offsets_at_pass_end()
         self._queue_unsent(loop.send())
-        if self._output_limits.checks_before_sending:
+        if self._output_limits.must_check_before_sending:
             self._close_clients_over_output_limit()
         if held is None:
-            self._deliver(replies)
+            self._send_or_queue_replies(replies)
         else:
-            self._deliver(held.take() + [each for each in replies if not held.keep(*each)])
+            self._send_or_queue_replies(
+                held.take_released() + [each for each in replies if not held.hold_if_unsafe(*each)]
+            )
         # Clear the list in place, because an outer pass may still refer to it.
         replies.clear()
 
-    def _deliver(self, replies: list[tuple[Session, bytes]]) -> None:
+    def _send_or_queue_replies(self, replies: list[tuple[Session, bytes]]) -> None:
         """Send replies, and queue any output that doesn't fit into the socket buffer."""
         stats = self._stats
         writes = sent_bytes = 0
@@ -568,7 +589,7 @@ class DataPlane(DataPlaneBase):
             if connection is None or session.state == CLOSED:
                 continue
             if connection.events is None:
-                self._on_broken(connection)
+                self._on_socket_failure(connection)
                 continue
             if connection.unsent:
                 self._queue_output(connection, reply)
@@ -578,18 +599,22 @@ class DataPlane(DataPlaneBase):
             except (BlockingIOError, InterruptedError):
                 sent = 0
             except OSError:
-                self._on_broken(connection)
+                self._on_socket_failure(connection)
                 continue
             writes += 1
             sent_bytes += sent
             session.sent_bytes += sent
             if sent != len(reply):
                 self._queue_output(connection, memoryview(reply)[sent:])
-            elif session.state or connection.events != READABLE or sent > session.turn_bytes:
+            elif (
+                session.state
+                or connection.events != READABLE
+                or sent > session.reply_bytes_per_turn_max
+            ):
                 unsettled.append(connection)
         # A client may have several replies in the list, so only close it after the last one.
         for connection in unsettled:
-            self._close_or_update(connection)
+            self._close_or_update_events(connection)
         stats.writes += writes
         stats.output_bytes += sent_bytes
 
@@ -600,10 +625,10 @@ class DataPlane(DataPlaneBase):
 
     def _close_clients_over_output_limit(self) -> None:
         """Disconnect clients whose replies in this pass exceed their output buffer limit."""
-        for session, reply in self._replies:
+        for session, reply in self._buffered_replies:
             connection = session.transport
-            if connection and self._output_limits.is_exceeded(session, len(reply)):
-                self.close(connection)
+            if connection and self._output_limits.disconnect_if_exceeded(session, len(reply)):
+                self.close_connection(connection)
 
     def _flush_and_check_readable(self, connection: Connection, mask: int) -> bool:
         """Send queued output if possible, and return whether there may be input to read."""
@@ -614,13 +639,13 @@ class DataPlane(DataPlaneBase):
     def _queue_output(self, connection: Connection, data: bytes | memoryview) -> None:
         """Queue output that the kernel hasn't accepted, and enforce the output buffer limit."""
         session = connection.session
-        connection.queue(data)
-        connection.update()
-        session.output_bytes = connection.rest_bytes
-        if self._output_limits.is_exceeded(session):
-            self.close(connection)
+        connection.queue_output(data)
+        connection.update_polled_events()
+        session.output_bytes = connection.unsent_bytes
+        if self._output_limits.disconnect_if_exceeded(session):
+            self.close_connection(connection)
         else:
-            self._client_eviction.note(len(data))
+            self._client_eviction.record_buffer_growth(len(data))
 
     def _write_unsent(self, connection: Connection) -> bool:
         """Send queued output, and return whether the connection is still usable."""
@@ -629,83 +654,83 @@ class DataPlane(DataPlaneBase):
         except (BlockingIOError, InterruptedError):
             pass
         except OSError:
-            self._on_broken(connection)
+            self._on_socket_failure(connection)
             return False
         session = connection.session
         stats = self._stats
-        sent = session.output_bytes - connection.rest_bytes
+        sent = session.output_bytes - connection.unsent_bytes
         stats.output_bytes += sent
         session.sent_bytes += sent
         if sent and session.kind is ClientKind.NORMAL:
             # Count this as activity, so that `timeout` doesn't cut off a large reply. Replicas
             # prove that they are alive with ACKs instead.
-            session.last_request_ms = self.machine.clock.steady_ms
+            session.last_request_ms = self.machine.clock.unfrozen_now_ms
         stats.writes += 1
-        session.output_bytes = connection.rest_bytes
-        if not connection.unsent:
-            self._close_or_update(connection)
-            session.wake()  # The service may have been waiting for the output to drain.
+        session.output_bytes = connection.unsent_bytes
+        if not connection.unsent_chunks:
+            self._close_or_update_events(connection)
+            session.notify_runtime()  # The service may have been waiting for the output to drain.
         return session.state != CLOSED
 
     # --- closing connections ----------------------------------------------------------------------
 
-    def _on_broken(self, connection: Connection) -> None:
+    def _on_socket_failure(self, connection: Connection) -> None:
         connection.on_failure()
-        self._close_or_update(connection)
+        self._close_or_update_events(connection)
 
-    def _close_or_update(self, connection: Connection) -> None:
+    def _close_or_update_events(self, connection: Connection) -> None:
         """Close a connection if it is finished, and otherwise update its events."""
         if not connection.is_finished:
-            connection.update()
+            connection.update_polled_events()
             return
         if connection.session.state == DRAINING:
             connection.discard_input()
-        self.close(connection)
+        self.close_connection(connection)
 
-    def close(self, connection: Connection) -> None:
+    def close_connection(self, connection: Connection) -> None:
         """Close a connection and release its resources."""
         session = connection.session
         if session.transport is None:
             return
         session.state = CLOSED
         self._unregister(connection)
-        connection.service.disconnect(session)
+        connection.protocol_handler.disconnect_client(session)
         connection.socket.close()
 
     def close_all(self) -> None:
         """Close all connections at shutdown."""
-        self._loop.use_threads(0, 0)
+        self._loop.start_io_threads(0, 0)
         for connection in list(self.connections.values()):
-            self.close(connection)
-        self._readers.clear()
+            self.close_connection(connection)
+        self._reader_callbacks.clear()
         self.poller.close()
 
     # --- held replies ----------------------------------------------------------------------------
 
-    def hold(self, guard: ReplyGuard | None) -> None:
+    def set_reply_hold_guard(self, guard: DurabilityGuard | None) -> None:
         """Hold replies until `release` is called, or stop holding them if `guard` is None.
 
         Any replies that are currently held are sent immediately. If the writes they depend on may
         not be safe, call `close_waiting_clients` first.
         """
-        held = self._loop.held
-        self._loop.held = None if guard is None else HeldReplies(guard)
+        held = self._loop.held_replies
+        self._loop.held_replies = None if guard is None else HeldReplies(guard)
         for connection in self.connections.values():
             session = connection.session
             session.held_reply_pass = 0
         if held is not None:
-            held.release(held.end)
-            self._deliver(held.take())
+            held.release_up_to(held.end_offset)
+            self._send_or_queue_replies(held.take_released())
 
-    def release(self, safe_offset: int) -> None:
+    def release_held_replies(self, safe_offset: int) -> None:
         """Mark writes as safe up to the offset `safe_offset`, and send the replies held for them.
 
         This can be called at any time. During a pass, the replies are sent at the end of the pass.
         """
-        held = self._loop.held
+        held = self._loop.held_replies
         if held is not None:
-            held.release(safe_offset)
-            if not self._is_serving and held.is_due:
+            held.release_up_to(safe_offset)
+            if not self._is_serving and held.has_released_replies:
                 self._send_replies()
 
     def close_waiting_clients(self) -> None:
@@ -713,14 +738,15 @@ class DataPlane(DataPlaneBase):
 
         Replying with an error would be wrong, because their writes may still be committed.
         """
-        if self._loop.held is not None:
-            self._loop.held.forget()
+        if self._loop.held_replies is not None:
+            self._loop.held_replies.discard_all()
             for connection in list(self.connections.values()):
-                # `required_pass` covers clients served in this pass, whose replies aren't held yet.
-                if connection.session.held_reply_bytes or connection.session.required_pass:
-                    self.close(connection)
+                # `reply_depends_on_pass` covers clients served in this pass, whose replies aren't
+                # held yet.
+                if connection.session.held_reply_bytes or connection.session.reply_depends_on_pass:
+                    self.close_connection(connection)
 
     @property
     def held_reply_count(self) -> int:
         """The number of held replies."""
-        return 0 if self._loop.held is None else self._loop.held.count
+        return 0 if self._loop.held_replies is None else self._loop.held_replies.count

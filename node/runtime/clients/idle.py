@@ -1,9 +1,9 @@
 """Serve clients while trio is idle.
 
-When all tasks are waiting, trio asks its clock how long to sleep. `IdleClock` uses this hook to run
-the data plane for that time, and then returns 0 so that trio doesn't sleep. This halves the CPU
-time of an unpipelined request, because trio's scheduler is involved neither in waking up nor in
-going back to sleep.
+When all tasks are waiting, trio asks its clock how long to sleep. `ServeWhileIdleClock` uses this
+hook to run the data plane for that time, and then returns 0 so that trio doesn't sleep. This halves
+the CPU time of an unpipelined request, because trio's scheduler is involved neither in waking up
+nor in going back to sleep.
 
 This relies on trio's internals and on epoll. `DataPlane.run` serves the clients when those aren't
 available, and whenever other tasks are busy.
@@ -31,35 +31,37 @@ def _get_trio_runner() -> Any:
     return runner if is_known and hasattr(runner.io_manager, "_epoll") else None
 
 
-class IdleClock(trio.abc.Clock):
+class ServeWhileIdleClock(trio.abc.Clock):
     """A trio clock that serves the clients of a node instead of sleeping."""
 
     def __init__(self, plane: DataPlane) -> None:
-        self._plane = plane
+        self._data_plane = plane
         #: A random offset, so that nodes on the same host don't all run their timers in lockstep.
-        self._offset_s = random()
+        self._random_offset_s = random()
         self._trio_runner: Any = None
 
     def start_clock(self) -> None:
         """Look up trio's runner. Trio calls this when it starts."""
-        self._trio_runner = _get_trio_runner() if self._plane.epoll >= 0 else None
+        self._trio_runner = _get_trio_runner() if self._data_plane.epoll_fd >= 0 else None
 
     def current_time(self) -> float:
         """Return the monotonic time in seconds."""
-        return self._offset_s + clocks.monotonic()
+        return self._random_offset_s + clocks.monotonic()
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
         """Serve clients until `deadline` if possible, and return how long trio should sleep."""
         remaining_s = deadline - self.current_time()
-        if remaining_s <= 0 or self._trio_runner is None or not self._plane.is_running:
+        if remaining_s <= 0 or self._trio_runner is None or not self._data_plane.is_running:
             return remaining_s
         # Normally trio's poller watches the clients' poller, on behalf of `DataPlane.run`. Reverse
-        # that while trio is idle, so that I/O for any task ends `serve_idle`. Epoll doesn't allow
-        # cycles, so the original registration has to be removed first.
-        clients, poller = self._plane.epoll, self._trio_runner.io_manager._epoll
+        # that while trio is idle, so that I/O for any task ends `serve_while_trio_idle`. Epoll
+        # doesn't allow cycles, so the original registration has to be removed first.
+        clients, poller = self._data_plane.epoll_fd, self._trio_runner.io_manager._epoll
         poller.unregister(clients)
         try:
-            self._plane.serve_idle(poller.fileno(), remaining_s, self._remaining_idle_s)
+            self._data_plane.serve_while_trio_idle(
+                poller.fileno(), remaining_s, self._remaining_idle_s
+            )
         finally:
             # Restore the registration as trio made it for `wait_readable`.
             poller.register(clients, polling.READABLE_ONESHOT)
@@ -68,4 +70,6 @@ class IdleClock(trio.abc.Clock):
     def _remaining_idle_s(self) -> float:
         """Return the time until trio's next deadline, or 0 if a task has become runnable."""
         deadline: float = self._trio_runner.deadlines.next_deadline()
-        return 0 if self._trio_runner.runq else deadline - self._offset_s - clocks.monotonic()
+        return (
+            0 if self._trio_runner.runq else deadline - self._random_offset_s - clocks.monotonic()
+        )

@@ -9,7 +9,7 @@ import trio
 
 from ...client.channel import Channel, Command, PipelineReplies, Reply
 from ...dispatch.acl.users import User
-from ...dispatch.checks import ClusterAware, MarksScriptErrors
+from ...dispatch.checks import ClusterAwareClient, ScriptErrorMarkingFeature
 from ...dispatch.session import FORWARDER_CLIENT_NAME, Session
 from ...platforms import sockets
 from ...platforms.polling import READABLE
@@ -21,16 +21,19 @@ class _InMemorySocket(sockets.PlaceholderSocket):
 
     def __init__(self) -> None:
         super().__init__()
-        self.requests = b""
+        self.pending_request_data = b""
         self.replies: list[bytes] = []
         self.is_closed = False
         self.reply_or_close_event = trio.Event()
 
     def recv(self, size: int, flags: int = 0) -> bytes:
         """Return pending request data, or raise BlockingIOError if there is none."""
-        if not self.requests:
+        if not self.pending_request_data:
             raise BlockingIOError
-        data, self.requests = self.requests[:size], self.requests[size:]
+        data, self.pending_request_data = (
+            self.pending_request_data[:size],
+            self.pending_request_data[size:],
+        )
         return data
 
     def send(self, data: "bytes | memoryview", flags: int = 0) -> int:  # type: ignore[override]
@@ -54,14 +57,14 @@ class InProcessLink:
     ) -> None:
         self._plane = plane
         self._channel = channel or Channel()
-        self._buffer = _InMemorySocket()
-        self._session = plane.add(self._buffer)
+        self._fake_socket = _InMemorySocket()
+        self._session = plane.add_client(self._fake_socket)
         self._session.address, self._session.local_address = address, local_address
 
     @property
     def is_open(self) -> bool:
         """Whether the link can still be used."""
-        return not self._buffer.is_closed
+        return not self._fake_socket.is_closed
 
     def impersonate(
         self, client: Session, protocol: int | None = None, account: User | None = None
@@ -71,29 +74,29 @@ class InProcessLink:
         WAIT on this link also waits for the client's earlier writes.
         """
         session = self._session
-        session.account, session.authenticated = account or client.account, client.authenticated
+        session.acl_user, session.authenticated = account or client.acl_user, client.authenticated
         session.name, session.db = FORWARDER_CLIENT_NAME, client.db
-        session.start(ClusterAware())
+        session.start_feature(ClusterAwareClient())
         session.uses_tls = session.context.config.tls_cluster
-        session.written_offset = max(session.written_offset, client.written_offset)
+        session.last_write_offset = max(session.last_write_offset, client.last_write_offset)
         session.stream.on_authenticated()
         session.use_protocol(protocol or client.encoder.protocol)
 
-    def mark_script_errors(self) -> None:
+    def enable_script_error_marks(self) -> None:
         """Make the node mark the errors of scripts, as it does for other forwarding links."""
-        self._session.start(MarksScriptErrors())
+        self._session.start_feature(ScriptErrorMarkingFeature())
 
     async def call(self, commands: Sequence[Command]) -> list[Reply]:
         """Send commands as a pipeline and return their replies, including error replies."""
-        buffer = self._buffer
-        ticket, buffer.requests = self._channel.send(*commands)
-        while buffer.requests and not buffer.is_closed:
-            self._plane.serve([(self._session.descriptor, READABLE)])
+        buffer = self._fake_socket
+        ticket, buffer.pending_request_data = self._channel.encode_pipeline(*commands)
+        while buffer.pending_request_data and not buffer.is_closed:
+            self._plane.run_one_pass([(self._session.descriptor, READABLE)])
         while True:
             data = b"".join(buffer.replies)
             buffer.replies.clear()
             for event in self._channel.receive(data):
-                if isinstance(event, PipelineReplies) and event.ticket == ticket:
+                if isinstance(event, PipelineReplies) and event.pipeline_id == ticket:
                     return event.replies
             if buffer.is_closed:
                 raise trio.BrokenResourceError("the node closed the connection")
@@ -105,4 +108,4 @@ class InProcessLink:
         """Disconnect the client."""
         connection = self._session.transport
         if connection is not None:
-            self._plane.close(connection)
+            self._plane.close_connection(connection)

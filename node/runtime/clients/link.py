@@ -7,7 +7,7 @@ import trio
 from ....slots.address import Address
 from ...client.channel import Channel, Command, PipelineReplies, Reply
 from ...cluster.authentication import (
-    LINE_BYTES_MAX,
+    HANDSHAKE_LINE_BYTES_MAX,
     LOGIN_AS_NEW_CLIENT,
     OutboundHandshake,
     login_for_user,
@@ -25,14 +25,14 @@ async def authenticate(stream: trio.abc.Stream, introduction: OutboundHandshake)
     Raises NodeAuthError or trio.BrokenResourceError.
     """
     try:
-        request = introduction.begin()
+        request = introduction.start_offset()
         while request:
             await stream.send_all(request)
             line = b""
             while not line.endswith(b"\n"):
-                if len(line) >= LINE_BYTES_MAX:
+                if len(line) >= HANDSHAKE_LINE_BYTES_MAX:
                     raise introduction.make_error("its reply is too long")
-                received = await stream.receive_some(LINE_BYTES_MAX)
+                received = await stream.receive_some(HANDSHAKE_LINE_BYTES_MAX)
                 if not received:
                     raise trio.BrokenResourceError("the node closed the connection")
                 line += received
@@ -56,7 +56,7 @@ class Link:
         self.descriptor = self._socket.fileno() if stream is plain else None
 
     @classmethod
-    async def to(
+    async def connect(
         cls,
         host: str,
         port: int,
@@ -78,8 +78,8 @@ class Link:
         contexts: TlsContexts | None,
         channel: Channel | None = None,
     ) -> "Link":
-        """Like `to`, but with mutual authentication. Also raises NodeAuthError, an OSError."""
-        link = await cls.to(*introduction.address, contexts, channel)
+        """Like `connect`, but with mutual authentication. Also raises NodeAuthError, an OSError."""
+        link = await cls.connect(*introduction.address, contexts, channel)
         await authenticate(link._stream, introduction)
         return link
 
@@ -100,7 +100,7 @@ class Link:
         """
         nodes = node_auth_if_required(parts)
         if nodes is None:
-            link = await cls.to(*address, contexts, channel)
+            link = await cls.connect(*address, contexts, channel)
             return link, () if credentials is None else (b"AUTH", *credentials)
         user = None if credentials is None else parts[Accounts].maybe_user(credentials[0])
         if user is not None and not user.needs_no_password:
@@ -119,7 +119,7 @@ class Link:
 
     async def call(self, commands: Sequence[Command]) -> list[Reply]:
         """Send commands as a pipeline and return their replies, including error replies."""
-        ticket, data = self._channel.send(*commands)
+        ticket, data = self._channel.encode_pipeline(*commands)
         await self._stream.send_all(data)
         while True:
             received = await self._stream.receive_some()
@@ -127,7 +127,7 @@ class Link:
                 raise trio.BrokenResourceError("the node closed the connection")
             for event in self._channel.receive(bytes(received)):
                 # Earlier tickets belong to callers who were cancelled.
-                if isinstance(event, PipelineReplies) and event.ticket == ticket:
+                if isinstance(event, PipelineReplies) and event.pipeline_id == ticket:
                     return event.replies
 
     # --- non-blocking interface, for use while no call is in progress -----------------------------
@@ -141,14 +141,14 @@ class Link:
         """
         if self.descriptor is None or not self.is_open:
             raise ConnectionResetError
-        ticket, data = self._channel.send(*commands)
+        ticket, data = self._channel.encode_pipeline(*commands)
         try:
             sent = sockets.write(self.descriptor, data)
         except BlockingIOError:
             sent = 0
         return self.descriptor, ticket, data[sent:]
 
-    async def send_rest(self, data: bytes) -> None:
+    async def send_remaining(self, data: bytes) -> None:
         """Send the data that `send_nowait` couldn't."""
         try:
             await sockets.send_all(self._stream, data)
@@ -158,7 +158,7 @@ class Link:
     def parse_replies(self, data: bytes, ticket: int) -> list[Reply] | None:
         """Parse received bytes. Return the replies once all have arrived, otherwise None."""
         for event in self._channel.receive(data):
-            if isinstance(event, PipelineReplies) and event.ticket == ticket:
+            if isinstance(event, PipelineReplies) and event.pipeline_id == ticket:
                 return event.replies
         return None
 

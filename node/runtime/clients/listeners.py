@@ -12,7 +12,7 @@ from ..system.log import RedisLog
 if TYPE_CHECKING:
     from ...dispatch.context import Log
 
-_WILDCARDS: Final = {"": "0.0.0.0", "*": "0.0.0.0", "::*": "::"}
+_ADDRESS_BY_BIND_WILDCARD: Final = {"": "0.0.0.0", "*": "0.0.0.0", "::*": "::"}
 #: The minimum interval between logging the same error, to avoid filling the disk.
 _ERROR_LOG_INTERVAL_S: Final = 1.0
 HTTP_CONNECTIONS_MAX: Final = 128
@@ -55,13 +55,13 @@ class Acceptor:
         capacity: Callable[[], int] | None = None,
     ) -> None:
         """`capacity` returns how many connections to accept now. The others stay in the backlog."""
-        self._capacity = capacity
+        self._get_accept_capacity = capacity
         self._listener, self._admit, self._add, self._pause = listener, admit, add, pause
         self._stats, self._config = stats, config
         self._family = int(listener.family)
         #: The `tcp-keepalive` that all waiting connections have inherited from the listener.
         self._inherited_keepalive_s: int | None = None
-        self._failures = AcceptErrorLogger(log, "client")
+        self._error_logger = AcceptErrorLogger(log, "client")
 
     def __call__(self) -> None:
         """Accept the pending connections."""
@@ -69,7 +69,11 @@ class Acceptor:
         if keepalive_s != self._inherited_keepalive_s:
             self._inherited_keepalive_s = None
             sockets.set_tcp_options(self._listener, keepalive_s)
-        count = _ACCEPTS_PER_PASS_MAX if self._capacity is None else self._capacity()
+        count = (
+            _ACCEPTS_PER_PASS_MAX
+            if self._get_accept_capacity is None
+            else self._get_accept_capacity()
+        )
         if count <= 0:
             self._pause(self._listener.fileno())
         for _ in range(count):
@@ -85,7 +89,7 @@ class Acceptor:
             except OSError as failure:
                 # We probably ran out of file descriptors. The connection stays in the backlog, so
                 # unless the listener is paused, every pass would fail on it again.
-                self._failures.report(failure)
+                self._error_logger.report(failure)
                 self._pause(self._listener.fileno())
                 return
             if self._inherited_keepalive_s is None:
@@ -109,7 +113,9 @@ def open_tcp_listeners(config: Config, port: int, log: RedisLog) -> list[sockets
         host = address.removeprefix("-")
         try:
             listeners.append(
-                sockets.listen_tcp(_WILDCARDS.get(host, host), port, config.tcp_backlog)
+                sockets.listen_tcp(
+                    _ADDRESS_BY_BIND_WILDCARD.get(host, host), port, config.tcp_backlog
+                )
             )
         except OSError as failure:
             if optional and sockets.is_address_unavailable(failure):

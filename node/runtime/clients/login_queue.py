@@ -25,15 +25,15 @@ from .scheduler import Scheduler
 _ALLOWANCE_PERIOD_NS: Final = 100_000_000
 _CPU_ALLOWANCE_NS: Final = 5_000_000
 #: The share of a busy node's time for clients that wait for their turn.
-_CPU_SHARE: Final = 0.1
+_WAITING_CLIENTS_CPU_SHARE: Final = 0.1
 #: This is far above `maxclients`, because more attackers must not earn a larger share.
-_HIGH_BACKLOG: Final = 1_000_000
+_UNREACHABLE_HIGH_BACKLOG: Final = 1_000_000
 _READ_BYTES: Final = 16 * 1024
 #: A client counts as new until it has sent this much, because a login may take several round trips.
-_NEW_CLIENT_BYTES: Final = 256
+_NEW_CLIENT_MAX_INPUT_BYTES: Final = 256
 #: Matches the input that is processed between two checks of the time. In both RESP and HTTP, the
 #: cost grows with the number of lines. A typical login or health check fits into one piece.
-_MATCH_INPUT_CHUNK: Final = re.compile(rb"(?:[^\r\n]*+[\r\n]){64}").match
+_MATCH_NEXT_64_LINES: Final = re.compile(rb"(?:[^\r\n]*+[\r\n]){64}").match
 
 
 def drop_stalled_login(machine: Machine, close: Callable[[Connection], None]) -> bool:
@@ -42,7 +42,10 @@ def drop_stalled_login(machine: Machine, close: Callable[[Connection], None]) ->
     Call this at `maxclients`. Otherwise, idle connections could lock out everyone else.
     """
     logins = machine.parts[PendingLogins]
-    session = logins.resp.maybe_replaceable_client() or logins.http.maybe_replaceable_client()
+    session = (
+        logins.resp_port_logins.maybe_replaceable_client()
+        or logins.http_port_logins.maybe_replaceable_client()
+    )
     if session is not None:
         close(session.transport)
     return session is not None
@@ -51,7 +54,7 @@ def drop_stalled_login(machine: Machine, close: Callable[[Connection], None]) ->
 class _WaitForTurn(Wait):
     """The state of a client in the queue. Its input stays in the kernel's buffer."""
 
-    input_max_bytes = -1
+    buffered_input_max_bytes = -1
 
 
 class LoginQueue:
@@ -70,23 +73,27 @@ class LoginQueue:
 
         `is_busy` returns whether a long command is running, which prevents chores from running.
         """
-        self.logins = logins
+        self.pending_logins = logins
         self.timer = machine.timer
-        self.serve = serve
+        self.serve_events = serve
         self._scheduler, self._is_busy = scheduler, is_busy
         self._clients = machine.clients
         self._waiting: OrderedDict[Session, _LoginThrottle] = OrderedDict()
         self._chore = machine.chores.add(
-            name, self._step, self._waiting.__len__, high_backlog=_HIGH_BACKLOG, share=_CPU_SHARE
+            name,
+            self._serve_waiting_clients,
+            self._waiting.__len__,
+            high_backlog=_UNREACHABLE_HIGH_BACKLOG,
+            share=_WAITING_CLIENTS_CPU_SHARE,
         )
         self._period_ends_ns = self._spent_ns = 0
 
-    def add(self, connection: Connection) -> None:
+    def throttle_connection(self, connection: Connection) -> None:
         """Apply the limits to a new connection, if it has to authenticate."""
         if connection.session.awaits_login:
-            self.logins.add(connection.session)
+            self.pending_logins.add(connection.session)
             throttle = _LoginThrottle(self, connection)
-            connection.service, connection.receive = throttle, throttle.read
+            connection.protocol_handler, connection.receive = throttle, throttle.read
 
     def is_allowance_spent(self) -> bool:
         """Return whether clients have to wait for their turn."""
@@ -109,10 +116,10 @@ class LoginQueue:
             del self._waiting[session]
 
         self._clients.park(session, _WaitForTurn("paused", None, bytes, release))
-        session.wake()
+        session.notify_runtime()
         self._chore.wake()
 
-    def _step(self, is_time_up: Callable[[], bool]) -> bool:
+    def _serve_waiting_clients(self, is_time_up: Callable[[], bool]) -> bool:
         while self._waiting:
             session, throttle = next(iter(self._waiting.items()))
             self._clients.unpark(session, b"")
@@ -126,12 +133,14 @@ class LoginQueue:
 
 
 class _LoginThrottle:
-    """Stands in for a connection's `Service` and `receive` function until the client logs in."""
+    """Stands in for a connection's `Service` and `process_input` function until the client logs
+    in.
+    """
 
     def __init__(self, queue: LoginQueue, connection: Connection) -> None:
         self._queue = queue
         self._connection = connection
-        self._handler, self._receive = connection.service, connection.receive
+        self._handler, self._receive = connection.protocol_handler, connection.receive
         #: Input that has been read, but not passed to the service yet.
         self._pending_input = bytearray()
         self._received_bytes = 0
@@ -139,14 +148,14 @@ class _LoginThrottle:
         self._is_turn_over: Callable[[], bool] | None = None
 
     @property
-    def _is_new(self) -> bool:
-        return self._received_bytes < _NEW_CLIENT_BYTES
+    def _is_new_client(self) -> bool:
+        return self._received_bytes < _NEW_CLIENT_MAX_INPUT_BYTES
 
     def take_turn(self, is_time_up: Callable[[], bool]) -> None:
         """Process the input that is left over, or else read new input."""
         self._is_turn_over = is_time_up
         try:
-            self._queue.serve(
+            self._queue.serve_events(
                 [] if self._pending_input else [(self._connection.descriptor, READABLE)]
             )
         finally:
@@ -161,7 +170,7 @@ class _LoginThrottle:
         if self._is_turn_over is not None or not session.awaits_login:
             return self._receive(min(size, _READ_BYTES))
         if session.wait is None and queue.is_allowance_spent():
-            queue.enqueue(session, self, is_new=self._is_new)
+            queue.enqueue(session, self, is_new=self._is_new_client)
         if isinstance(session.wait, _WaitForTurn):
             raise BlockingIOError
         started_ns = queue.timer()
@@ -170,59 +179,65 @@ class _LoginThrottle:
         finally:
             queue.charge_cpu_time(started_ns)
 
-    def receive(self, session: Session, data: bytes) -> bytes:
+    def process_input(self, session: Session, data: bytes) -> bytes:
         """Process as much input as the limits allow."""
         self._pending_input += data
         self._received_bytes += len(data)
-        return self._process(session)
+        return self._process_pending_input(session)
 
-    def resume(self, session: Session, reply: bytes, data: bytes) -> bytes:
+    def process_remaining_input(self, session: Session, reply: bytes, data: bytes) -> bytes:
         """Process the input that the core has left over."""
-        return self._handler.resume(session, reply, data)
+        return self._handler.process_remaining_input(session, reply, data)
 
-    def proceed(self, session: Session) -> bytes:
+    def run_backlog(self, session: Session) -> bytes:
         """Continue after a wait, unless it isn't the client's turn yet."""
         if isinstance(session.wait, _WaitForTurn):
             return b""
-        reply = self._handler.proceed(session)
-        return reply + self._process(session) if self._pending_input else reply
+        reply = self._handler.run_backlog(session)
+        return reply + self._process_pending_input(session) if self._pending_input else reply
 
-    def disconnect(self, session: Session) -> None:
+    def disconnect_client(self, session: Session) -> None:
         """Release all resources of the client."""
-        self._restore_connection()
-        self._handler.disconnect(session)
+        self._detach_from_connection()
+        self._handler.disconnect_client(session)
 
-    def _process(self, session: Session) -> bytes:
+    def _process_pending_input(self, session: Session) -> bytes:
         queue, replies = self._queue, list[bytes]()
         while self._pending_input and session.awaits_login and session.wait is None:
             if session.state >= DRAINING:
                 self._pending_input.clear()
             elif replies and (self._is_turn_over or queue.is_allowance_spent)():
-                queue.enqueue(session, self, is_new=self._is_new)
+                queue.enqueue(session, self, is_new=self._is_new_client)
             else:
                 replies.append(self._process_chunk(session))
         if session.awaits_login:
-            queue.logins.note(session, len(self._pending_input), sum(map(len, replies)))
+            queue.pending_logins.enforce_buffer_limits(
+                session, len(self._pending_input), sum(map(len, replies))
+            )
         else:
-            self._restore_connection()
+            self._detach_from_connection()
             if self._pending_input:
-                replies.append(self._handler.receive(session, self._take(len(self._pending_input))))
+                replies.append(
+                    self._handler.process_input(
+                        session, self._take_pending_input(len(self._pending_input))
+                    )
+                )
         return b"".join(replies)
 
     def _process_chunk(self, session: Session) -> bytes:
         started_ns = self._queue.timer()
-        found = _MATCH_INPUT_CHUNK(self._pending_input)
-        chunk = self._take(len(self._pending_input) if found is None else found.end())
-        reply = self._handler.receive(session, chunk)
+        found = _MATCH_NEXT_64_LINES(self._pending_input)
+        chunk = self._take_pending_input(len(self._pending_input) if found is None else found.end())
+        reply = self._handler.process_input(session, chunk)
         if self._is_turn_over is None and session.awaits_login:
             self._queue.charge_cpu_time(started_ns)
         return reply
 
-    def _take(self, size: int) -> bytes:
+    def _take_pending_input(self, size: int) -> bytes:
         data = bytes(self._pending_input[:size])
         del self._pending_input[:size]
         return data
 
-    def _restore_connection(self) -> None:
+    def _detach_from_connection(self) -> None:
         """Restore the connection. This also breaks the reference cycle with it."""
-        self._connection.service, self._connection.receive = self._handler, self._receive
+        self._connection.protocol_handler, self._connection.receive = self._handler, self._receive

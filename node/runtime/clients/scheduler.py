@@ -9,7 +9,8 @@ Work that can't wait for the end of the slice has three options:
 * `call_soon` runs a callback after the current pass, and ends the slice.
 * A chore (`data/chores.py`) runs one step whenever there is a gap in client traffic, or when it is
   due its share of the time.
-* `urgent` shortens each slice to one pass, so that a task with many steps finishes quickly.
+* `prioritize_trio_tasks` shortens each slice to one pass, so that a task with many steps finishes
+  quickly.
 """
 
 from collections import deque
@@ -18,14 +19,14 @@ from contextlib import contextmanager
 from typing import Final
 
 from ...callbacks import do_nothing
-from ...core import SLICE_NS
+from ...core import CLIENT_TIME_SLICE_NS
 from ...data.chores import Chores
 from ...platforms import clocks
 
 #: The minimum length of a gap. A client that sends requests back to back pauses for less.
 _TRAFFIC_GAP_MIN_S: Final = 0.0001
 #: With fewer reads than this since the last gap, no client is that busy, so chores needn't wait.
-_BUSY_READS_MIN: Final = 4
+_BUSY_TRAFFIC_MIN_READS: Final = 4
 
 
 class Scheduler:
@@ -35,14 +36,14 @@ class Scheduler:
         self, chores: Chores, interrupt: Callable[[], None], count_reads: Callable[[], int]
     ) -> None:
         #: Makes the data plane run the scheduler after the current pass, starting one if needed.
-        self._interrupt = chores.on_wake = interrupt
+        self._interrupt_data_plane = chores.on_wake = interrupt
         self._chores = chores
-        self._count_reads = count_reads
+        self._get_read_count = count_reads
         self._reads_at_last_gap = 0
         #: The callbacks for the end of this pass.
         self.ready_callbacks: deque[Callable[[], object]] = deque()
         #: The chores that are waiting for a gap in client traffic.
-        self.waiting_chores = chores.awake
+        self.waiting_chores = chores.awake_chores
         self.urgent_task_count = 0
         self.slice_deadline_ns = 0
 
@@ -51,10 +52,10 @@ class Scheduler:
     def call_soon(self, callback: Callable[[], object] = do_nothing) -> None:
         """Run `callback`, if given, after the current pass, and then yield to trio's tasks."""
         self.ready_callbacks.append(callback)
-        self._interrupt()
+        self._interrupt_data_plane()
 
     @contextmanager
-    def urgent(self) -> Iterator[None]:
+    def prioritize_trio_tasks(self) -> Iterator[None]:
         """Yield to trio's tasks after every pass. This is free while they are all waiting."""
         self.urgent_task_count += 1
         try:
@@ -64,30 +65,32 @@ class Scheduler:
 
     # --- for the data plane ----------------------------------------------------------------------
 
-    def start_slice(self) -> None:
+    def start_time_slice(self) -> None:
         """Start a new time slice after trio's tasks have run."""
-        self.slice_deadline_ns = clocks.monotonic_ns() + (0 if self.urgent_task_count else SLICE_NS)
+        self.slice_deadline_ns = clocks.monotonic_ns() + (
+            0 if self.urgent_task_count else CLIENT_TIME_SLICE_NS
+        )
 
     def min_traffic_gap_s(self) -> float:
         """Return how long the clients must be silent before that counts as a gap."""
         # Use abs(), because CONFIG RESETSTAT resets the counter.
         return (
             _TRAFFIC_GAP_MIN_S
-            if abs(self._count_reads() - self._reads_at_last_gap) >= _BUSY_READS_MIN
+            if abs(self._get_read_count() - self._reads_at_last_gap) >= _BUSY_TRAFFIC_MIN_READS
             else 0
         )
 
     def chore_due_ns(self) -> int:
         """Return the time at which a waiting chore must run even without a gap."""
-        return clocks.monotonic_ns() + self._chores.due_in_ns()
+        return clocks.monotonic_ns() + self._chores.ns_until_next_due()
 
     def run_chores(self, *, is_gap: bool) -> None:
         """Run the chores that are due, or the next step if there is a gap in the traffic."""
-        if not is_gap or self._chores.due_in_ns() <= 0:
+        if not is_gap or self._chores.ns_until_next_due() <= 0:
             self._chores.run_due()
             return
         if self.min_traffic_gap_s():
-            self._reads_at_last_gap = self._count_reads()
+            self._reads_at_last_gap = self._get_read_count()
         self._chores.run_next()
 
     def run_ready_callbacks(self) -> None:

@@ -22,8 +22,8 @@ import trio
 from ...dispatch.context import Log
 from ...features.pending_logins import (
     IDLE_TLS_CONNECTION_BYTES,
-    REPLACEABLE_AFTER_MS,
     TLS_HANDSHAKE_BYTES,
+    UNAUTHENTICATED_GRACE_MS,
 )
 from ...platforms import clocks, polling, sockets, threads
 from ..system.tls import TlsSocket
@@ -35,7 +35,7 @@ _HANDSHAKE_INPUT_MAX_BYTES: Final = 128 * 1024
 #: The input buffer of a connection never shrinks below this.
 _CHUNK_BYTES: Final = 16 * 1024
 #: A regular handshake takes at most this many steps. Further ones don't get priority.
-_PRIORITY_STEPS_MAX: Final = 3
+_PRIORITY_HANDSHAKE_STEPS_MAX: Final = 3
 #: The number of peers that are processed per turn.
 _PEERS_PER_TURN: Final = 16
 _TIMEOUT_CHECK_INTERVAL_S: Final = 0.5
@@ -47,29 +47,29 @@ class _Handshake:
     def __init__(
         self, peer: sockets.Socket, context: ssl.SSLContext, on_done: Callable[[TlsSocket], None]
     ) -> None:
-        self.peer = peer
+        self.peer_socket = peer
         self.on_done = on_done
         self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self.tls = context.wrap_bio(self.incoming, self.outgoing, server_side=True)
-        self.received = 0
+        self.ssl_object = context.wrap_bio(self.incoming, self.outgoing, server_side=True)
+        self.received_bytes = 0
         self.step_count = 0
         self.started_s = clocks.monotonic()
         self.deadline_s = self.started_s + HANDSHAKE_TIMEOUT_S
         self.is_over = False
-        self.is_watched = True
+        self.is_polled = True
 
     def read(self) -> None:
         """Read input from the peer; raises OSError if it is invalid."""
-        data = self.peer.recv(_CHUNK_BYTES)
-        self.received += len(data)
-        if not data or self.received > _HANDSHAKE_INPUT_MAX_BYTES:
+        data = self.peer_socket.recv(_CHUNK_BYTES)
+        self.received_bytes += len(data)
+        if not data or self.received_bytes > _HANDSHAKE_INPUT_MAX_BYTES:
             raise ConnectionAbortedError("the peer closed the connection or sent too much data")
         self.incoming.write(data)
 
     def send_output(self) -> None:
         """Send pending handshake output, which is small enough to fit the socket buffer."""
         while data := self.outgoing.read():
-            if self.peer.send(data) != len(data):
+            if self.peer_socket.send(data) != len(data):
                 raise ConnectionAbortedError("the peer is not reading")
 
 
@@ -93,7 +93,7 @@ class TlsHandshakeQueue:
         self, log: Log, on_failure: Callable[[OSError], None], limit: Callable[[], int]
     ) -> None:
         """`limit` returns how many handshakes may be in progress."""
-        self._limit = limit
+        self._get_concurrency_limit = limit
         #: The handshakes that OpenSSL has started to process, oldest first.
         self._in_progress: dict[_Handshake, None] = {}
         self._log = log
@@ -102,7 +102,7 @@ class TlsHandshakeQueue:
         #: By descriptor. Ordered by start time, and therefore by deadline.
         self._by_descriptor: dict[int, _Handshake] = {}
         #: Handshakes with unprocessed input.
-        self._ready: deque[_Handshake] = deque()
+        self._handshakes_with_input: deque[_Handshake] = deque()
         self._ready_event = trio.Event()
 
     def __len__(self) -> int:
@@ -118,12 +118,15 @@ class TlsHandshakeQueue:
     def drop_stalled(self) -> bool:
         """Disconnect the oldest peer if it has had enough time, and return whether it had."""
         oldest = next(iter(self._by_descriptor.values()), None)
-        if oldest is None or clocks.monotonic() - oldest.started_s < REPLACEABLE_AFTER_MS / 1000:
+        if (
+            oldest is None
+            or clocks.monotonic() - oldest.started_s < UNAUTHENTICATED_GRACE_MS / 1000
+        ):
             return False
         self._fail(oldest, ConnectionAbortedError("another client needs the connection"))
         return True
 
-    def begin(
+    def start_offset(
         self, peer: sockets.Socket, context: ssl.SSLContext, on_done: Callable[[TlsSocket], None]
     ) -> None:
         """Start a handshake with a new peer, as the server."""
@@ -170,41 +173,41 @@ class TlsHandshakeQueue:
             return
         # Ignore all events until the input is processed, even the end of the connection, because
         # the worker thread is using the buffers.
-        self._poller.forget(handshake.peer.fileno())
-        handshake.is_watched = False
-        if 0 < handshake.step_count < _PRIORITY_STEPS_MAX:
+        self._poller.forget(handshake.peer_socket.fileno())
+        handshake.is_polled = False
+        if 0 < handshake.step_count < _PRIORITY_HANDSHAKE_STEPS_MAX:
             # Otherwise, a burst of new clients would displace handshakes that are almost done.
-            self._ready.appendleft(handshake)
+            self._handshakes_with_input.appendleft(handshake)
         else:
-            self._ready.append(handshake)
+            self._handshakes_with_input.append(handshake)
         self._ready_event.set()
 
     async def _process_ready_handshakes(self) -> None:
         while True:
-            while not self._ready:
+            while not self._handshakes_with_input:
                 self._ready_event = trio.Event()
                 await self._ready_event.wait()
-            handshake = self._ready.popleft()
+            handshake = self._handshakes_with_input.popleft()
             if not handshake.is_over:
                 with self._contain_bugs(handshake):
-                    await self._step(handshake)
+                    await self._run_handshake_step(handshake)
 
-    async def _step(self, handshake: _Handshake) -> None:
+    async def _run_handshake_step(self, handshake: _Handshake) -> None:
         handshake.step_count += 1
         self._in_progress[handshake] = None
-        if len(self._in_progress) > self._limit():
+        if len(self._in_progress) > self._get_concurrency_limit():
             oldest = next(each for each in self._in_progress if each is not handshake)
             self._fail(oldest, ConnectionAbortedError("too many handshakes are in progress"))
-        failure = await threads.run_in_thread(_try_handshake, handshake.tls)
+        failure = await threads.run_in_thread(_try_handshake, handshake.ssl_object)
         if failure is None or isinstance(failure, ssl.SSLWantReadError):
-            self._advance(handshake, is_done=failure is None)
+            self._send_output_and_continue(handshake, is_done=failure is None)
             return
         # The remaining output is the alert with the reason.
         with contextlib.suppress(OSError):
             handshake.send_output()
         self._fail(handshake, failure)
 
-    def _advance(self, handshake: _Handshake, is_done: bool) -> None:
+    def _send_output_and_continue(self, handshake: _Handshake, is_done: bool) -> None:
         if handshake.is_over:
             return
         try:
@@ -213,13 +216,16 @@ class TlsHandshakeQueue:
             self._fail(handshake, failure)
             return
         if not is_done:
-            self._poller.watch(handshake.peer.fileno(), writable=False)
-            handshake.is_watched = True
+            self._poller.watch(handshake.peer_socket.fileno(), writable=False)
+            handshake.is_polled = True
             return
         self._unregister(handshake)
         handshake.on_done(
             TlsSocket(
-                handshake.peer.detach(), handshake.tls, handshake.incoming, handshake.outgoing
+                handshake.peer_socket.detach(),
+                handshake.ssl_object,
+                handshake.incoming,
+                handshake.outgoing,
             )
         )
 
@@ -245,14 +251,15 @@ class TlsHandshakeQueue:
     def _drop(self, handshake: _Handshake) -> None:
         if not handshake.is_over:
             self._unregister(handshake)
-            # `_ready` may refer to the handshake for a while longer, so free OpenSSL's memory now.
-            del handshake.tls, handshake.incoming
-        handshake.peer.close()
+            # `_handshakes_with_input` may refer to the handshake for a while longer, so free
+            # OpenSSL's memory now.
+            del handshake.ssl_object, handshake.incoming
+        handshake.peer_socket.close()
 
     def _unregister(self, handshake: _Handshake) -> None:
-        descriptor = handshake.peer.fileno()
+        descriptor = handshake.peer_socket.fileno()
         handshake.is_over = True
-        if handshake.is_watched:
+        if handshake.is_polled:
             self._poller.forget(descriptor)
         del self._by_descriptor[descriptor]
         self._in_progress.pop(handshake, None)

@@ -13,7 +13,7 @@ import trio
 
 from ...config.syntax import ConfigError
 from ...dispatch.request_stats import RequestStats
-from ...features.pending_logins import PendingLogins, tls_peers_max
+from ...features.pending_logins import PendingLogins, pending_tls_limit
 from ...platforms import sockets
 from ...platforms.polling import READABLE
 from ..system.certificates import TlsFiles
@@ -38,7 +38,7 @@ _TLS_CONTEXT_DIRECTIVES: Final = (
 #: lower value would delay new connections.
 _ACCEPT_BATCH_SIZE: Final = 8
 #: How long to pause after running out of file descriptors.
-_ACCEPT_PAUSE_S: Final = 0.1
+_ACCEPT_ERROR_PAUSE_S: Final = 0.1
 
 
 class TlsServer:
@@ -51,14 +51,14 @@ class TlsServer:
         self._machine = plane.machine
         self._log = log
         self._config = self._machine.config
-        self._admit = admit
+        self._admission_check = admit
         self._files = TlsFiles(self._config, self._machine.parts[RequestStats])
         self._reloader: CredentialReloader | None = None
         self._listeners: list[sockets.Socket] = []
         self._bound_hosts_and_port: tuple[tuple[str, ...], int] = ((), 0)
         self._nursery: trio.Nursery | None = None
-        self._all_handshakes: list[TlsHandshakeQueue] = []
-        self.handshakes = self.add_handshake_queue(partial(tls_peers_max, self._config))
+        self._handshake_queues: list[TlsHandshakeQueue] = []
+        self.handshake_queue = self.add_handshake_queue(partial(pending_tls_limit, self._config))
         for name in _TLS_CONTEXT_DIRECTIVES:
             self._config.on_change(name, self._reload_contexts)
         for name in ("tls-port", "bind"):
@@ -67,8 +67,8 @@ class TlsServer:
     def add_handshake_queue(self, limit: Callable[[], int]) -> TlsHandshakeQueue:
         """Return a separate queue of handshakes for a port, which the caller must run."""
         handshakes = TlsHandshakeQueue(self._log, self._on_failure, limit)
-        self._all_handshakes.append(handshakes)
-        self._machine.parts[PendingLogins].meters.append(handshakes.used_bytes)
+        self._handshake_queues.append(handshakes)
+        self._machine.parts[PendingLogins].memory_usage_callbacks.append(handshakes.used_bytes)
         return handshakes
 
     # --- settings ----------------------------------------------------------------------------
@@ -107,7 +107,9 @@ class TlsServer:
 
     def _watch_files(self) -> None:
         if self._reloader is None and self._nursery is not None and self.contexts is not None:
-            self._reloader = CredentialReloader(self._files, self._machine, self._plane.flush_awake)
+            self._reloader = CredentialReloader(
+                self._files, self._machine, self._plane.flush_woken_clients
+            )
             self._nursery.start_soon(self._reloader.run)
 
     def _reload_contexts(self) -> str | None:
@@ -159,12 +161,12 @@ class TlsServer:
             self._nursery = nursery
             self._start_accepting(nursery)
             self._watch_files()
-            nursery.start_soon(self.handshakes.run)
+            nursery.start_soon(self.handshake_queue.run)
 
     def close(self) -> None:
         """Close the port and all handshakes when the node stops."""
         self._close_listeners()
-        for handshakes in self._all_handshakes:
+        for handshakes in self._handshake_queues:
             handshakes.close()
 
     def _start_accepting(self, nursery: trio.Nursery) -> None:
@@ -177,16 +179,18 @@ class TlsServer:
             try:
                 await trio.lowlevel.wait_readable(listener)
                 for _ in range(_ACCEPT_BATCH_SIZE):
-                    self.begin(self.handshakes, listener.accept()[0], self._register_client)
+                    self.start_offset(
+                        self.handshake_queue, listener.accept()[0], self._register_client
+                    )
             except trio.ClosedResourceError:
                 return
             except (BlockingIOError, ConnectionError):
                 continue
             except OSError as failure:
                 failures.report(failure)
-                await trio.sleep(_ACCEPT_PAUSE_S)
+                await trio.sleep(_ACCEPT_ERROR_PAUSE_S)
 
-    def begin(
+    def start_offset(
         self,
         handshakes: TlsHandshakeQueue,
         peer: sockets.Socket,
@@ -194,18 +198,22 @@ class TlsServer:
     ) -> None:
         """Start the handshake with a new peer, unless there are too many clients."""
         machine = self._machine
-        count = len(machine.clients.sessions) + sum(map(len, self._all_handshakes))
-        if self.contexts is None or (count >= self._config.maxclients and not self._make_room()):
+        count = len(machine.clients.sessions) + sum(map(len, self._handshake_queues))
+        if self.contexts is None or (
+            count >= self._config.maxclients and not self._drop_stalled_peer()
+        ):
             machine.parts[RequestStats].connections_rejected += 1
             peer.close()
             return
-        handshakes.begin(peer, self.contexts.server, partial(self._finish_handshake, on_done))
+        handshakes.start_offset(
+            peer, self.contexts.server, partial(self._finish_handshake, on_done)
+        )
 
-    def _make_room(self) -> bool:
+    def _drop_stalled_peer(self) -> bool:
         """Disconnect a peer that is slow to authenticate, and return whether there was one."""
-        if any(handshakes.drop_stalled() for handshakes in self._all_handshakes):
+        if any(handshakes.drop_stalled() for handshakes in self._handshake_queues):
             return True
-        return drop_stalled_login(self._machine, self._plane.close)
+        return drop_stalled_login(self._machine, self._plane.close_connection)
 
     def _finish_handshake(self, on_done: Callable[[TlsSocket], None], client: TlsSocket) -> None:
         # A new client's deadlines start now, but handshakes end outside the data plane's passes.
@@ -217,17 +225,17 @@ class TlsServer:
 
     def _register_client(self, client: TlsSocket) -> None:
         """Register the peer as a client, or reject it with an error."""
-        rejection = self._admit(client)
+        rejection = self._admission_check(client)
         if rejection is not None:
             self._machine.parts[RequestStats].connections_rejected += 1
             with client, contextlib.suppress(OSError):
                 client.send(rejection.encode())
             return
         sockets.set_tcp_options(client, self._config.tcp_keepalive)
-        session = self._plane.add(client)
+        session = self._plane.add_client(client)
         session.uses_tls = True
-        self._machine.parts[PendingLogins].resp.add_tls_client(session)
-        self._plane.flush_awake()
-        if client.has_early_data:
+        self._machine.parts[PendingLogins].resp_port_logins.add_tls_client(session)
+        self._plane.flush_woken_clients()
+        if client.has_data_after_handshake:
             # The kernel's buffer is already empty, so the poller would not report this input.
-            self._plane.serve([(session.descriptor, READABLE)])
+            self._plane.run_one_pass([(session.descriptor, READABLE)])

@@ -1,10 +1,10 @@
 """The cluster bus: TCP links to the other nodes.
 
 Each link has one trio task for reading and one for writing. The gossip core opens links and sends
-packets via `Bus.link` and `Bus.send`, and receives packets as inputs. A peer that doesn't read is
-disconnected at `cluster-link-sendbuf-limit`. Unknown peers share a small budget until they identify
-themselves (see `bus_budget`). With `cluster-secret`, no data passes between a peer and the core
-until the peer has authenticated (see `bus_secret`).
+packets via `Bus.apply_link_action` and `Bus.send`, and receives packets as inputs. A peer that
+doesn't read is disconnected at `cluster-link-sendbuf-limit`. Unknown peers share a small budget
+until they identify themselves (see `bus_budget`). With `cluster-secret`, no data passes between a
+peer and the core until the peer has authenticated (see `bus_secret`).
 """
 
 from collections.abc import Callable, Sequence
@@ -29,7 +29,7 @@ from ..system.clock import update_clock
 from ..system.log import RedisLog
 from ..system.nodes_file import NodesFile
 from ..system.tls import TlsContexts, wrap_incoming, wrap_outgoing
-from .bus_budget import IDLE_LINK_BYTES, BudgetedStream, BusBudget
+from .bus_budget import IDLE_LINK_BYTES, BudgetedStream, UnidentifiedLinkBudget
 from .bus_secret import ONLY_PEER_HAS_SECRET, BusAuthenticator
 
 _CHUNK_BYTES: Final = 64 * 1024
@@ -54,24 +54,24 @@ class BusLink:
         self.outgoing: list[bytes] = []
         self.outgoing_bytes = 0
         self.output_event = trio.Event()
-        self.scope = trio.CancelScope()
+        self.cancel_scope = trio.CancelScope()
         self.reader: FrameReader | None = None
         self.closed = False
         #: The socket, if the link is not encrypted.
-        self.plain_socket: trio.socket.SocketType | None = None
+        self.unencrypted_socket: trio.socket.SocketType | None = None
         #: Whether the writing task is sending.
         self.is_sending = False
         #: The direction and the peer's address, for the log.
-        self.name = ""
+        self.log_name = ""
         self.signer: Signer | None = None
 
     def flush(self) -> None:
         """Send as much as possible without blocking. Do nothing on an encrypted link."""
-        if self.plain_socket is None or self.is_sending or not self.outgoing:
+        if self.unencrypted_socket is None or self.is_sending or not self.outgoing:
             return
         data = b"".join(self.outgoing)
         try:
-            sent = sockets.write(self.plain_socket.fileno(), data)
+            sent = sockets.write(self.unencrypted_socket.fileno(), data)
         except OSError:
             # If there is an error, the link's task will handle it.
             return
@@ -92,12 +92,12 @@ class Bus:
         self._next_inbound_id = -1
         self._nursery: trio.Nursery | None = None
         #: Orders received before the bus started.
-        self._pending_link_orders: list[LinkAction] = []
-        self._last_encoded: tuple[Message | None, bytes] = (None, b"")
+        self._pending_link_actions: list[LinkAction] = []
+        self._last_message_and_encoding: tuple[Message | None, bytes] = (None, b"")
         self._authenticator = BusAuthenticator(machine.config, log)
         machine.config.on_change("cluster-secret", self._apply_secrets)
-        self._budget = BusBudget()
-        machine.parts[PendingLogins].meters.append(self._unidentified_bytes)
+        self._unidentified_link_budget = UnidentifiedLinkBudget()
+        machine.parts[PendingLogins].memory_usage_callbacks.append(self._unidentified_links_memory)
         self.buffer_limit_exceeded_count = 0
         #: Returns the current TLS contexts, or None without encryption.
         self.tls_contexts: Callable[[], TlsContexts | None] = _no_tls_contexts
@@ -105,23 +105,23 @@ class Bus:
         self.unidentified_links_max: Callable[[], int] = lambda: UNIDENTIFIED_LINKS_MAX
         self.cluster: Cluster | None = None
         #: Called after each input, so that its effects reach the clients.
-        self.after_input = machine.keyspace.effects.deliver
+        self.after_gossip_input = machine.keyspace.effects.deliver
 
     # --- orders from the gossip core --------------------------------------------------------------
 
-    def save(self, stored: StoredCluster, must_sync: bool) -> None:
+    def save_nodes_conf(self, stored: StoredCluster, must_sync: bool) -> None:
         """Write nodes.conf synchronously.
 
         If the write fails and `must_sync` is set, exit, because other nodes are about to rely on
         this state. Any other state could be lost in a power failure anyway, so retry until the
         write succeeds instead of exiting as Redis does.
         """
-        reason = self.try_to_save(stored, must_sync)
+        reason = self.try_save_nodes_conf(stored, must_sync)
         if not reason:
             return
         if must_sync:
             self._log.warning(f"Fatal: cannot save the cluster config file: {reason}. Exiting.")
-            self._nodes_file.give_up()
+            self._nodes_file.exit_on_save_failure()
         if self._unsaved_state is None:
             self._log.warning(
                 f"Cannot save the cluster config file: {reason}. Retrying. The node will exit if "
@@ -131,7 +131,7 @@ class Bus:
             self._nursery.start_soon(self._retry_save)
         self._unsaved_state = stored
 
-    def try_to_save(self, stored: StoredCluster, must_sync: bool) -> str:
+    def try_save_nodes_conf(self, stored: StoredCluster, must_sync: bool) -> str:
         """Write nodes.conf. Return an error message, or an empty string on success."""
         try:
             self._nodes_file.save(stored, must_sync)
@@ -149,16 +149,16 @@ class Bus:
         while self._unsaved_state is not None:
             await trio.sleep(_SAVE_RETRY_DELAY_S)
             if self._unsaved_state is not None:
-                self.try_to_save(self._unsaved_state, must_sync=False)
+                self.try_save_nodes_conf(self._unsaved_state, must_sync=False)
 
     def send(self, order: Send) -> None:
         """Queue a packet, or close the link if its send buffer would exceed the limit."""
         link = self._links.get(order.link_id)
         if link is None or link.closed:
             return
-        if self._last_encoded[0] is not order.message:
-            self._last_encoded = (order.message, encode(order.message))
-        data = self._last_encoded[1]
+        if self._last_message_and_encoding[0] is not order.message:
+            self._last_message_and_encoding = (order.message, encode(order.message))
+        data = self._last_message_and_encoding[1]
         if link.signer is not None:
             data = link.signer.sign(data)
         limit = self._machine.config.cluster_link_sendbuf_limit
@@ -170,16 +170,16 @@ class Bus:
                 f"Freeing outbound cluster link {link.link_id} due to exceeding send buffer memory "
                 "limit.",
             )
-            link.scope.cancel()
+            link.cancel_scope.cancel()
             return
         link.outgoing.append(data)
         link.outgoing_bytes += len(data)
         link.output_event.set()
 
-    def link(self, order: LinkAction) -> None:
+    def apply_link_action(self, order: LinkAction) -> None:
         """Open or close a link."""
         if self._nursery is None:
-            self._pending_link_orders.append(order)
+            self._pending_link_actions.append(order)
         elif isinstance(order, Connect):
             link = BusLink(order.link_id)
             self._links[order.link_id] = link
@@ -188,7 +188,7 @@ class Bus:
             closing = self._links.pop(order.link_id, None)
             if closing is not None:
                 closing.closed = True
-                closing.scope.cancel()
+                closing.cancel_scope.cancel()
 
     def flush(self) -> None:
         """Send queued output on unencrypted links without waiting, during a long command."""
@@ -203,7 +203,7 @@ class Bus:
             if link.outgoing_bytes
         }
 
-    def look_up(self, host: str, callback: Callable[[str], None]) -> None:
+    def resolve_hostname(self, host: str, callback: Callable[[str], None]) -> None:
         """Resolve a hostname without blocking the node."""
 
         def take_first(ips: Sequence[str], failure: str) -> None:
@@ -228,7 +228,7 @@ class Bus:
             reason = str(failure) or "timed out"
         update_clock(self._machine.clock)
         callback(ips, reason)
-        self.after_input()
+        self.after_gossip_input()
 
     def _apply_secrets(self) -> None:
         """Apply the new secrets, and close the links that must start or stop signing."""
@@ -240,9 +240,9 @@ class Bus:
             if not accepts_link(secrets, is_signed) or (
                 link.link_id > 0 and is_signed != should_sign_links(secrets)
             ):
-                link.scope.cancel()
+                link.cancel_scope.cancel()
             elif link.signer is not None:
-                link.signer.use(secrets)
+                link.signer.set_secrets(secrets)
 
     # --- running -----------------------------------------------------------------------------
 
@@ -251,9 +251,9 @@ class Bus:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             self._apply_secrets()
-            early, self._pending_link_orders = self._pending_link_orders, []
+            early, self._pending_link_actions = self._pending_link_actions, []
             for order in early:
-                self.link(order)
+                self.apply_link_action(order)
             for listener in listeners:
                 nursery.start_soon(self._accept, trio.socket.from_stdlib_socket(listener))
 
@@ -282,25 +282,32 @@ class Bus:
         unidentified = [
             link
             for link in self._links.values()
-            if self._is_unidentified(link) and link.link_id < 0 and not link.scope.cancel_called
+            if self._is_unidentified(link)
+            and link.link_id < 0
+            and not link.cancel_scope.cancel_called
         ]
         for link in unidentified[: max(0, len(unidentified) + 1 - self.unidentified_links_max())]:
             self._log.verbose(f"Closing unidentified cluster link {link.link_id}")
-            link.scope.cancel()
+            link.cancel_scope.cancel()
 
-    def _maybe_budgeted_bytes(self, link: BusLink) -> int | None:
+    def _buffer_bytes_if_unidentified(self, link: BusLink) -> int | None:
         """Return the size of an inbound link's buffers, or None if its peer is a member."""
         if link.signer is not None or not self._is_unidentified(link):
             return None
         return link.outgoing_bytes + (0 if link.reader is None else link.reader.buffered_bytes)
 
-    def _unidentified_bytes(self) -> int:
+    def _unidentified_links_memory(self) -> int:
         link_bytes = IDLE_LINK_BYTES + (TLS_HANDSHAKE_BYTES if self.tls_contexts() else 0)
-        return len(self._budget) * link_bytes + self._budget.buffer_bytes
+        return (
+            len(self._unidentified_link_budget) * link_bytes
+            + self._unidentified_link_budget.buffer_bytes
+        )
 
     async def _run_inbound(self, link: BusLink, plain: trio.SocketStream) -> None:
-        maybe_size = partial(self._maybe_budgeted_bytes, link)
-        stream = BudgetedStream(plain, self._budget, link.scope, maybe_size)
+        maybe_size = partial(self._buffer_bytes_if_unidentified, link)
+        stream = BudgetedStream(
+            plain, self._unidentified_link_budget, link.cancel_scope, maybe_size
+        )
         async with stream:
             try:
                 peer_ip = unmap_ipv4(stream.socket.getpeername()[0])
@@ -309,7 +316,7 @@ class Bus:
                 # The peer has already disconnected.
                 self._links.pop(link.link_id, None)
                 return
-            with link.scope:
+            with link.cancel_scope:
                 contexts = self.tls_contexts()
                 try:
                     secured = await wrap_incoming(stream, contexts) if contexts else stream
@@ -317,20 +324,20 @@ class Bus:
                     self._log.verbose(f"Error accepting cluster node connection: {failure}")
                     self._links.pop(link.link_id, None)
                     return
-                link.name = f"from {peer_ip}"
+                link.log_name = f"from {peer_ip}"
                 read_ahead = await self._authenticate(link, secured)
                 if read_ahead is None:
                     self._links.pop(link.link_id, None)
                     return
                 self._feed_gossip_core(inputs.LinkAccepted(link.link_id, peer_ip, local_ip))
-                await self._serve(link, stream, secured, read_ahead)
-        self._on_end(inputs.LinkClosed(link.link_id))
+                await self._serve_link(link, stream, secured, read_ahead)
+        self._on_link_closed(inputs.LinkClosed(link.link_id))
 
     async def _run_outbound(self, link: BusLink, order: Connect) -> None:
         config = self._machine.config
         timeout_s = config.cluster_node_timeout / 1000
-        close_event: inputs.LinkFailed | inputs.LinkClosed = inputs.LinkFailed(link.link_id)
-        with link.scope:
+        close_event: inputs.ConnectFailed | inputs.LinkClosed = inputs.ConnectFailed(link.link_id)
+        with link.cancel_scope:
             try:
                 with trio.fail_after(timeout_s):
                     stream = await sockets.connect(order.ip, order.cport, config.bind_source_addr)
@@ -340,19 +347,19 @@ class Bus:
                     )
             except (OSError, trio.BrokenResourceError, trio.TooSlowError) as failure:
                 self._log.debug(f"Unable to connect to {order.ip}:{order.cport}: {failure}")
-                close_event = inputs.LinkFailed(link.link_id, _is_connection_refused(failure))
+                close_event = inputs.ConnectFailed(link.link_id, _is_connection_refused(failure))
             else:
                 close_event = inputs.LinkClosed(link.link_id)
                 async with stream:
                     local_ip = unmap_ipv4(stream.socket.getsockname()[0])
-                    link.name = f"to {order.ip}:{order.cport}"
+                    link.log_name = f"to {order.ip}:{order.cport}"
                     # The core's packets are queued until the peer has authenticated. A peer that is
                     # slow or has a different secret therefore looks like any other peer that
                     # accepts a link but doesn't respond.
                     self._feed_gossip_core(inputs.LinkEstablished(link.link_id, local_ip))
                     if await self._authenticate(link, secured) is not None:
-                        await self._serve(link, stream, secured)
-        self._on_end(close_event)
+                        await self._serve_link(link, stream, secured)
+        self._on_link_closed(close_event)
 
     async def _authenticate(self, link: BusLink, stream: trio.abc.Stream) -> bytes | None:
         """Authenticate the peer if required. Return the bytes read ahead, or None on failure."""
@@ -369,7 +376,7 @@ class Bus:
                     else self._authenticator.authenticate_inbound
                 )(stream)
             except SignatureError as failure:
-                self._authenticator.log_rejection(link.name, str(failure))
+                self._authenticator.log_rejection(link.log_name, str(failure))
                 return None
             if isinstance(found, bytes):
                 return found
@@ -379,12 +386,12 @@ class Bus:
             return b""
         return None
 
-    def _on_end(self, close_event: inputs.LinkFailed | inputs.LinkClosed) -> None:
+    def _on_link_closed(self, close_event: inputs.ConnectFailed | inputs.LinkClosed) -> None:
         """Handle the end of a connection, and notify the gossip core unless it closed the link."""
         if self._links.pop(close_event.link_id, None) is not None:
             self._feed_gossip_core(close_event)
 
-    async def _serve(
+    async def _serve_link(
         self,
         link: BusLink,
         transport: trio.SocketStream | BudgetedStream,
@@ -398,13 +405,13 @@ class Bus:
         """
         link.reader = FrameReader(self._frame_limits(link))
         if stream is transport:
-            link.plain_socket = transport.socket
+            link.unencrypted_socket = transport.socket
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write, link, stream, nursery.cancel_scope)
             try:
                 await self._read(link, stream, read_ahead)
             except SignatureError as failure:
-                self._authenticator.log_rejection(link.name, str(failure))
+                self._authenticator.log_rejection(link.log_name, str(failure))
             except Exception as failure:
                 self._log.exception("Serving a cluster link failed", failure)
             nursery.cancel_scope.cancel()
@@ -438,7 +445,7 @@ class Bus:
                 return
             if not data:
                 return
-            if link.signer is not None and not (data := link.signer.check(data)):
+            if link.signer is not None and not (data := link.signer.verify_and_unwrap(data)):
                 continue
             self._feed_gossip_core(inputs.PartialMessageReceived(link.link_id))
             try:
@@ -450,7 +457,7 @@ class Bus:
             except BadPacket as bad:
                 self._log.verbose(f"Bad packet on the cluster bus: {bad.reason}")
                 if data.startswith(MAGIC):
-                    self._authenticator.log_rejection(link.name, ONLY_PEER_HAS_SECRET)
+                    self._authenticator.log_rejection(link.log_name, ONLY_PEER_HAS_SECRET)
                 return
             reader.limits = self._frame_limits(link)
 
@@ -470,8 +477,8 @@ class Bus:
         cluster = self.cluster
         assert cluster is not None
         update_clock(self._machine.clock)
-        cluster.step(event)
-        self.after_input()
+        cluster.process_bus_input(event)
+        self.after_gossip_input()
 
     def _is_unidentified(self, link: BusLink) -> bool:
         cluster = self.cluster

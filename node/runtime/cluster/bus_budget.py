@@ -19,17 +19,17 @@ _READ_BYTES: Final = 4096
 IDLE_LINK_BYTES: Final = 32 << 10
 
 
-class BusBudget:
+class UnidentifiedLinkBudget:
     """The turns and the buffer sizes of the unidentified links of one node."""
 
     def __init__(self) -> None:
         self._limiter = trio.CapacityLimiter(_CONCURRENT_LINKS_MAX)
         self.buffer_bytes = 0
         #: The size of each link's buffers, by the scope that closes the link. Oldest first.
-        self._sizes: dict[trio.CancelScope, int] = {}
+        self._buffer_bytes_by_link_scope: dict[trio.CancelScope, int] = {}
 
     def __len__(self) -> int:
-        return len(self._sizes)
+        return len(self._buffer_bytes_by_link_scope)
 
     async def wait_for_turn(self) -> None:
         """Wait until the current task may do some work for an unidentified link."""
@@ -39,16 +39,18 @@ class BusBudget:
 
     def record_size(self, scope: trio.CancelScope, size_bytes: int) -> None:
         """Record the size of a link, and close the largest links if the budget is exceeded."""
-        self.buffer_bytes += size_bytes - self._sizes.get(scope, 0)
-        self._sizes[scope] = size_bytes
+        self.buffer_bytes += size_bytes - self._buffer_bytes_by_link_scope.get(scope, 0)
+        self._buffer_bytes_by_link_scope[scope] = size_bytes
         while self.buffer_bytes > LOGIN_BUFFER_BUDGET_BYTES:
-            largest = max(self._sizes, key=self._sizes.__getitem__)
+            largest = max(
+                self._buffer_bytes_by_link_scope, key=self._buffer_bytes_by_link_scope.__getitem__
+            )
             self.remove_link(largest)
             largest.cancel()
 
     def remove_link(self, scope: trio.CancelScope) -> None:
         """Stop counting a link that has been closed or identified. This method is idempotent."""
-        self.buffer_bytes -= self._sizes.pop(scope, 0)
+        self.buffer_bytes -= self._buffer_bytes_by_link_scope.pop(scope, 0)
 
 
 class BudgetedStream(trio.abc.Stream):
@@ -57,7 +59,7 @@ class BudgetedStream(trio.abc.Stream):
     def __init__(
         self,
         stream: trio.SocketStream,
-        budget: BusBudget,
+        budget: UnidentifiedLinkBudget,
         scope: trio.CancelScope,
         get_buffer_bytes: Callable[[], int | None],
     ) -> None:

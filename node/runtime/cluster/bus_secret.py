@@ -10,7 +10,14 @@ from typing import Final
 import trio
 
 from ....gossip import limits
-from ....gossip.signing import MAGIC, NONCE_BYTES, PROOF_BYTES, SignatureError, Signer, accepts_link
+from ....gossip.signing import (
+    INITIAL_PROOF_BYTES,
+    MAGIC,
+    NONCE_BYTES,
+    SignatureError,
+    Signer,
+    accepts_link,
+)
 from ...config import Config
 from ...platforms import entropy
 from ..system.log import RedisLog
@@ -22,7 +29,7 @@ _WARNINGS_PER_PERIOD_MAX: Final = 10
 _PEER_CLOSED_MESSAGE: Final = "the peer closed the connection, probably because"
 #: Only warn once a peer has been closing connections for this long. A single disconnect may just
 #: mean that the peer is shutting down.
-_DISCONNECT_GRACE_S: Final = 0.5
+_WARN_AFTER_DISCONNECTS_FOR_S: Final = 0.5
 _PEER_HAS_NO_SECRET: Final = "it has no cluster-secret (Redis and Valkey have none)"
 ONLY_PEER_HAS_SECRET: Final = "it has a cluster-secret, and this node has none"
 
@@ -50,7 +57,7 @@ class BusAuthenticator:
             Signer(nonce, greeting[len(MAGIC) :], is_outbound=True)
         )
         eof_message = f"{_PEER_CLOSED_MESSAGE} it has a different cluster-secret"
-        proof = await _send_and_receive(stream, signer.sign(b""), PROOF_BYTES, eof_message)
+        proof = await _send_and_receive(stream, signer.sign(b""), INITIAL_PROOF_BYTES, eof_message)
         self._apply_current_secrets(signer).verify_proof(proof)
         return signer
 
@@ -68,7 +75,7 @@ class BusAuthenticator:
             raise SignatureError("the peer is not a cluster node")
         nonce = entropy.random_bytes(NONCE_BYTES)
         signer = Signer(nonce, await _send_and_receive(stream, b"", NONCE_BYTES), is_outbound=False)
-        proof = await _send_and_receive(stream, MAGIC + nonce, PROOF_BYTES)
+        proof = await _send_and_receive(stream, MAGIC + nonce, INITIAL_PROOF_BYTES)
         self._apply_current_secrets(signer).verify_proof(proof)
         await _send_and_receive(stream, signer.sign(b""), 0)
         return self._apply_current_secrets(signer)
@@ -77,7 +84,7 @@ class BusAuthenticator:
         """Apply the current secrets, which may have changed during any await."""
         if not accepts_link(self._config.cluster_secrets, is_signed=True):
             raise SignatureError(ONLY_PEER_HAS_SECRET)
-        signer.use(self._config.cluster_secrets)
+        signer.set_secrets(self._config.cluster_secrets)
         return signer
 
     def log_rejection(self, peer: str, reason: str) -> None:
@@ -92,7 +99,8 @@ class BusAuthenticator:
         is_peer_disconnect = reason.startswith(_PEER_CLOSED_MESSAGE)
         if (
             is_peer_disconnect
-            and now_s < self._first_disconnect_at_s.setdefault(peer, now_s) + _DISCONNECT_GRACE_S
+            and now_s
+            < self._first_disconnect_at_s.setdefault(peer, now_s) + _WARN_AFTER_DISCONNECTS_FOR_S
         ):
             return
         text = f"Closing the cluster bus link {peer}: {reason}."

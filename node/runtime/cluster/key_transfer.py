@@ -68,7 +68,7 @@ class _Connection:
     def __init__(self, stream: trio.abc.Stream) -> None:
         self.stream = stream
         self.selected_db: int | None = None
-        self.used_at_s = clocks.monotonic()
+        self.last_used_s = clocks.monotonic()
 
 
 class KeySender:
@@ -79,12 +79,12 @@ class KeySender:
     ) -> None:
         self._machine = machine
         self._plane = plane
-        self._contexts = contexts
+        self._tls_contexts = contexts
         self._cached_connections: dict[Address, list[_Connection]] = {}
         self._send_channel, self._receive_channel = trio.open_memory_channel[KeyTransfer](
             float("inf")
         )
-        machine.parts[KeyTransfers].connect(self)
+        machine.parts[KeyTransfers].set_transport(self)
 
     def count_connections(self) -> int:
         """Return the number of cached connections."""
@@ -112,8 +112,8 @@ class KeySender:
             unused = []
             # Transfers change the cache, so finish updating it before the first checkpoint.
             for address, connections in list(self._cached_connections.items()):
-                unused += [each for each in connections if each.used_at_s < oldest_s]
-                connections[:] = [each for each in connections if each.used_at_s >= oldest_s]
+                unused += [each for each in connections if each.last_used_s < oldest_s]
+                connections[:] = [each for each in connections if each.last_used_s >= oldest_s]
                 if not connections:
                     del self._cached_connections[address]
             for each in unused:
@@ -121,7 +121,7 @@ class KeySender:
 
     # --- one transfer ----------------------------------------------------------------------------
 
-    def begin(self, transfer: KeyTransfer) -> None:
+    def start_offset(self, transfer: KeyTransfer) -> None:
         """Start a transfer."""
         self._send_channel.send_nowait(transfer)
         self._plane.scheduler.call_soon()
@@ -131,14 +131,14 @@ class KeySender:
             transfer.failure = transfer.failure or failure
 
         # The transfer outlives its client, and must be finished, or its keys would stay locked.
-        with BugContainment(self._machine.log, fail), self._plane.scheduler.urgent():
+        with BugContainment(self._machine.log, fail), self._plane.scheduler.prioritize_trio_tasks():
             try:
                 try:
-                    await self._attempt(transfer)
+                    await self._attempt_transfer(transfer)
                 except _TransferError as first:
                     if not first.may_retry:
                         raise
-                    await self._attempt(transfer)
+                    await self._attempt_transfer(transfer)
             except _TransferError as failure:
                 fail(failure.failure)
         self._finish(transfer)
@@ -146,11 +146,11 @@ class KeySender:
     def _finish(self, transfer: KeyTransfer) -> None:
         update_clock(self._machine.clock)
         self._machine.parts[KeyTransfers].finish(transfer)
-        self._plane.flush_awake()
+        self._plane.flush_woken_clients()
 
-    async def _attempt(self, transfer: KeyTransfer) -> None:
+    async def _attempt_transfer(self, transfer: KeyTransfer) -> None:
         connection = self._pop_cached_connection(transfer) or await self._connect(transfer)
-        conversation = self._new_conversation(transfer, connection.selected_db)
+        conversation = self._new_migrate_exchange(transfer, connection.selected_db)
         try:
             while not conversation.has_sent_all:
                 await self._send_requests(transfer, conversation, connection.stream)
@@ -163,8 +163,8 @@ class KeySender:
                 await trio.aclose_forcefully(connection.stream)
             raise
         # After an error, it is unknown which database is selected.
-        connection.selected_db = transfer.database if transfer.failure is None else None
-        connection.used_at_s = clocks.monotonic()
+        connection.selected_db = transfer.target_db_index if transfer.failure is None else None
+        connection.last_used_s = clocks.monotonic()
         if self.count_connections() >= _CACHED_CONNECTIONS_MAX:
             await trio.aclose_forcefully(connection.stream)
             return
@@ -172,7 +172,9 @@ class KeySender:
             connection
         )
 
-    def _new_conversation(self, transfer: KeyTransfer, selected_db: int | None) -> MigrateExchange:
+    def _new_migrate_exchange(
+        self, transfer: KeyTransfer, selected_db: int | None
+    ) -> MigrateExchange:
         return MigrateExchange(
             transfer, selected_db, use_asking=self._machine.config.cluster_enabled
         )
@@ -199,7 +201,7 @@ class KeySender:
         try:
             with trio.fail_after(timeout_s):
                 host, port = address if introduction is None else introduction.address
-                stream = await dial(host, port, self._contexts(), resets_on_close=True)
+                stream = await dial(host, port, self._tls_contexts(), resets_on_close=True)
                 if introduction is not None:
                     await authenticate(stream, introduction)
                 return _Connection(stream)
@@ -257,7 +259,7 @@ class KeySender:
         try:
             with closing(sockets.connect_blocking(*address, timeout_s)) as raw:
                 sockets.reset_on_close(raw)
-                contexts = self._contexts()
+                contexts = self._tls_contexts()
                 target = contexts.client.wrap_socket(raw) if contexts else raw
                 target.settimeout(timeout_s)
                 self._transfer_blocking(transfer, target)
@@ -269,7 +271,7 @@ class KeySender:
             transfer.failure = transfer.failure or failure.failure
 
     def _transfer_blocking(self, transfer: KeyTransfer, target: sockets.Socket) -> None:
-        conversation = self._new_conversation(transfer, None)
+        conversation = self._new_migrate_exchange(transfer, None)
         lines = _LineSplitter()
         while not conversation.has_sent_all:
             try:

@@ -16,7 +16,7 @@ from .slot_link import SlotLink, SlotLinkError
 _RETRY_S: Final = 1.0
 #: Other shards may be restarting too. If all attempts fail, `clustrio cluster check` reports the
 #: missing libraries.
-_ATTEMPTS: Final = 60
+_FETCH_ATTEMPTS_MAX: Final = 60
 
 
 class LibraryFetcher:
@@ -43,7 +43,7 @@ class LibraryFetcher:
         while True:
             await self._fetch_requested.wait()
             self._fetch_requested = trio.Event()
-            for _ in range(_ATTEMPTS):
+            for _ in range(_FETCH_ATTEMPTS_MAX):
                 if not (problem := await self._fetch()):
                     break
                 await trio.sleep(_RETRY_S)
@@ -60,25 +60,25 @@ class LibraryFetcher:
 
     async def _fetch(self) -> str:
         """Query the other shards until one has libraries. Return a reason to retry, or ""."""
-        problem, my_id = "", self._cluster.view.my_id
-        for owner_id in sorted(self._cluster.core.state.owners.keys() - {my_id}):
+        problem, my_id = "", self._cluster.routing_state.my_id
+        for owner_id in sorted(self._cluster.core.state.slot_owners.keys() - {my_id}):
             if not self._needs_libraries:
                 return ""
             try:
-                payload = await self._dump(owner_id, my_id)
+                payload = await self._fetch_function_dump(owner_id, my_id)
                 update_clock(self._machine.clock)
-                if self._machine.clock.is_paused or self._machine.loading.is_active:
+                if self._machine.clock.are_clients_paused or self._machine.loading.is_active:
                     return "this node doesn't accept writes"
                 if self._needs_libraries:
-                    self._restore(payload)
+                    self._restore_function_dump(payload)
             except SlotLinkError as failure:
                 problem = str(failure)
             except CommandError as failure:
                 problem = failure.text.decode("latin-1")
         return problem if self._needs_libraries else ""
 
-    async def _dump(self, owner_id: str, my_id: str) -> bytes:
-        now_ms = self._machine.clock.steady_ms
+    async def _fetch_function_dump(self, owner_id: str, my_id: str) -> bytes:
+        now_ms = self._machine.clock.unfrozen_now_ms
         # The link requires a job. This placeholder imports no slots and isn't listed anywhere.
         job = SlotMigrationJob(
             "", MigrationDirection.IMPORT, (), owner_id, my_id, now_ms, JobState.CONNECTING
@@ -92,7 +92,7 @@ class LibraryFetcher:
             raise SlotLinkError(f"FUNCTION DUMP returned {payload}")
         return payload
 
-    def _restore(self, payload: bytes) -> None:
+    def _restore_function_dump(self, payload: bytes) -> None:
         functions, effects = self._machine.functions, self._machine.keyspace.effects
         restored = functions.load_untrusted_dump(payload)
         if restored.libraries:
@@ -100,5 +100,5 @@ class LibraryFetcher:
             effects.dirty += 1
             effects.propagate_before(0, (b"FUNCTION", b"RESTORE", payload, b"FLUSH"))
             effects.deliver()
-            self._plane.flush_awake()
+            self._plane.flush_woken_clients()
             self._machine.log.notice("Copied the function libraries from another shard.")

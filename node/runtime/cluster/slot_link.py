@@ -24,12 +24,12 @@ from ..system.clock import unix_time_us, update_clock
 
 REPLY_TIMEOUT_S: Final = 10.0
 SYNCSLOTS: Final = (b"CLUSTER", b"SYNCSLOTS")
-_SYNCSLOTS_KEYS: Final = (*SYNCSLOTS, b"KEYS")
-_CHUNK_BYTES: Final = 64 * 1024
+_SYNCSLOTS_KEYS_COMMAND: Final = (*SYNCSLOTS, b"KEYS")
+_RECEIVE_BYTES: Final = 64 * 1024
 CONNECTION_LOST_MESSAGE: Final = "Connection lost to target"
 TARGET_TIMEOUT_MESSAGE: Final = "The target is not responding"
 #: If this much of the send window is free, more than one chunk is sent per reply.
-_MULTI_CHUNK_WINDOW_BYTES: Final = 2 * CHUNK_BYTES
+_MULTI_CHUNK_MIN_FREE_WINDOW: Final = 2 * CHUNK_BYTES
 
 #: Returns the arguments of the next chunk, or an empty list if there is nothing left to send.
 ChunkSource = Callable[[], list[bytes]]
@@ -71,19 +71,19 @@ class SlotLink:
 
     async def call(self, *args: bytes) -> bytes | int:
         """Send a request and wait for its reply; nothing else may be in flight."""
-        with self._plane.scheduler.urgent():
+        with self._plane.scheduler.prioritize_trio_tasks():
             await self.send(encode_command(args))
             return await self._receive_reply()
 
-    async def receive_step(self) -> bytes:
+    async def receive_control_message(self) -> bytes:
         """Wait for the next message from a Valkey node, and return the name of its step."""
         while (message := self._reader.gets()) is False:
             try:
-                data = await self._stream.receive_some(_CHUNK_BYTES)
+                data = await self._stream.receive_some(_RECEIVE_BYTES)
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 raise LinkLostError(CONNECTION_LOST_MESSAGE) from None
-            self._feed(bytes(data))
-        self._job.acked_ms = unix_time_us() // 1000
+            self._feed_reply_parser(bytes(data))
+        self._job.last_ack_ms = unix_time_us() // 1000
         name = parse_control_message(message) if isinstance(message, list) else None
         if name is None:
             raise SlotLinkError(f"Target answered: {message}")
@@ -95,13 +95,13 @@ class SlotLink:
             descriptor = self._stream.socket.fileno()
             await _DirectChunkSender(self, self._plane, descriptor, chunk_source).run()
             return
-        with self._plane.scheduler.urgent():
+        with self._plane.scheduler.prioritize_trio_tasks():
             while (data := self.maybe_next_chunk(chunk_source)) is not None:
                 await self.send(data)
-                await self._drain(self._window.limit_bytes)
+                await self._wait_for_chunk_acks(self._window.limit_bytes)
                 # No sleep is needed, because the data plane limits how long other tasks run.
                 await trio.lowlevel.checkpoint()
-            await self._drain(0)
+            await self._wait_for_chunk_acks(0)
 
     # --- chunks and their replies -----------------------------------------------------------------
 
@@ -116,14 +116,14 @@ class SlotLink:
         return self._job.has_ended
 
     @property
-    def is_drained(self) -> bool:
+    def are_all_chunks_acked(self) -> bool:
         """Whether all chunks are confirmed."""
         return not self._chunks_in_flight
 
     @property
-    def reply_wait_s(self) -> float:
+    def seconds_awaiting_reply(self) -> float:
         """How long the link has been waiting for the next reply."""
-        if self.is_drained:
+        if self.are_all_chunks_acked:
             return 0.0
         return clocks.monotonic() - max(self._chunks_in_flight[0][1], self._last_reply_at_s)
 
@@ -133,7 +133,7 @@ class SlotLink:
         args = chunk_source()
         if not args:
             return None
-        data = encode_command((*_SYNCSLOTS_KEYS, *args))
+        data = encode_command((*_SYNCSLOTS_KEYS_COMMAND, *args))
         self._chunks_in_flight.append((len(data), clocks.monotonic()))
         self._job.unacknowledged_bytes += len(data)
         self._job.byte_count += len(data)
@@ -141,7 +141,7 @@ class SlotLink:
 
     def process_replies(self, data: bytes) -> None:
         """Process replies to chunks; raises SlotLinkError."""
-        self._feed(data)
+        self._feed_reply_parser(data)
         while (reply := self._reader.gets()) is not False:
             self._check_reply(reply)
             self._on_chunk_acknowledged()
@@ -150,15 +150,15 @@ class SlotLink:
         size, sent_s = self._chunks_in_flight.popleft()
         self._last_reply_at_s = now_s = clocks.monotonic()
         self._job.unacknowledged_bytes -= size
-        self._window.on_answer(size, now_s - sent_s)
+        self._window.on_chunk_acked(size, now_s - sent_s)
 
-    def _feed(self, data: bytes) -> None:
+    def _feed_reply_parser(self, data: bytes) -> None:
         if not data:
             raise LinkLostError(CONNECTION_LOST_MESSAGE)
         self._reader.feed(data)
 
     def _check_reply(self, reply: object) -> bytes | int:
-        self._job.acked_ms = unix_time_us() // 1000
+        self._job.last_ack_ms = unix_time_us() // 1000
         if isinstance(reply, hiredis.ReplyError):
             raise TargetReplyError(str(reply))
         assert isinstance(reply, bytes | int)
@@ -177,7 +177,7 @@ class SlotLink:
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             raise LinkLostError(CONNECTION_LOST_MESSAGE) from None
 
-    async def _drain(self, max_bytes: int) -> None:
+    async def _wait_for_chunk_acks(self, max_bytes: int) -> None:
         """Wait until at most `max_bytes` are in flight."""
         while self._job.unacknowledged_bytes > max_bytes:
             await self._receive_reply()
@@ -187,12 +187,12 @@ class SlotLink:
         while (reply := self._reader.gets()) is False:
             try:
                 with trio.fail_after(REPLY_TIMEOUT_S):
-                    data = await self._stream.receive_some(_CHUNK_BYTES)
+                    data = await self._stream.receive_some(_RECEIVE_BYTES)
             except trio.TooSlowError:
                 raise LinkLostError(TARGET_TIMEOUT_MESSAGE) from None
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 raise LinkLostError(CONNECTION_LOST_MESSAGE) from None
-            self._feed(bytes(data))
+            self._feed_reply_parser(bytes(data))
         return self._check_reply(reply)
 
 
@@ -211,7 +211,7 @@ class _DirectChunkSender:
         self._descriptor = descriptor
         self._chunk_source: ChunkSource | None = chunk_source
         #: The part of the latest chunk that the kernel has not accepted.
-        self._unsent = b""
+        self._unsent_chunk_tail = b""
         self._failure: Exception | None = None
         self._wakeup_event = trio.Event()
 
@@ -219,12 +219,12 @@ class _DirectChunkSender:
         """Run until everything is confirmed; raises SlotLinkError, or errors of `chunk_source`."""
         self._plane.add_reader(self._descriptor, self._on_readable)
         try:
-            while self._chunk_source is not None or not self._link.is_drained:
+            while self._chunk_source is not None or not self._link.are_all_chunks_acked:
                 if self._failure is not None:
                     raise self._failure
-                if self._unsent:
-                    await self._link.send(self._unsent)
-                    self._unsent = b""
+                if self._unsent_chunk_tail:
+                    await self._link.send(self._unsent_chunk_tail)
+                    self._unsent_chunk_tail = b""
                 elif self._chunk_source is not None and self._link.free_window_bytes >= 0:
                     self._send_next()
                     await trio.lowlevel.checkpoint()
@@ -238,7 +238,7 @@ class _DirectChunkSender:
         self._wakeup_event = trio.Event()
         with trio.move_on_after(REPLY_TIMEOUT_S):
             await self._wakeup_event.wait()
-        if self._link.reply_wait_s >= REPLY_TIMEOUT_S:
+        if self._link.seconds_awaiting_reply >= REPLY_TIMEOUT_S:
             raise LinkLostError(TARGET_TIMEOUT_MESSAGE)
 
     def _on_readable(self) -> None:
@@ -246,8 +246,12 @@ class _DirectChunkSender:
         if self._plane.is_in_long_command or self._failure is not None or link.is_job_finished:
             return
         try:
-            link.process_replies(sockets.read(self._descriptor, _CHUNK_BYTES))
-            if self._chunk_source is not None and link.free_window_bytes >= 0 and not self._unsent:
+            link.process_replies(sockets.read(self._descriptor, _RECEIVE_BYTES))
+            if (
+                self._chunk_source is not None
+                and link.free_window_bytes >= 0
+                and not self._unsent_chunk_tail
+            ):
                 self._send_next()
         except BlockingIOError:
             return
@@ -258,11 +262,11 @@ class _DirectChunkSender:
             self._failure = failure
         if (
             self._failure is not None
-            or self._unsent
+            or self._unsent_chunk_tail
             or (
-                link.is_drained
+                link.are_all_chunks_acked
                 if self._chunk_source is None
-                else link.free_window_bytes >= _MULTI_CHUNK_WINDOW_BYTES
+                else link.free_window_bytes >= _MULTI_CHUNK_MIN_FREE_WINDOW
             )
         ):
             self._wakeup_event.set()
@@ -279,4 +283,4 @@ class _DirectChunkSender:
             sent = 0
         except OSError:
             raise LinkLostError(CONNECTION_LOST_MESSAGE) from None
-        self._unsent = data[sent:]
+        self._unsent_chunk_tail = data[sent:]

@@ -2,8 +2,8 @@
 
 There is one task per job. It connects, authenticates like a replica, sends `CLUSTER SYNCSLOTS
 ESTABLISH`, then the keys in chunks with a limited number in flight, and finally performs the
-handover. Clients are served between chunks. Requests for the slots are held (`close_slots`) only
-when little data is left, and for a limited time.
+handover. Clients are served between chunks. Requests for the slots are held (`pause_slot_requests`)
+only when little data is left, and for a limited time.
 
 After CLUSTER MIGRATION IMPORT, the target has a task too, which only asks the source to start.
 """
@@ -24,8 +24,8 @@ from ...errors import SYNTAX_ERROR
 from ...formats.rdb import RdbDialect
 from ...machine import Machine
 from ...migration.checks import migration_unavailable_reason
-from ...migration.coordinator import WRITES_PAUSED_MESSAGE, JobEndedError, SlotMigration
-from ...migration.exports import PAUSED_CHUNK_SCALE, SlotExport
+from ...migration.coordinator import WRITES_PAUSED_MESSAGE, JobEndedError, SlotMigrationCoordinator
+from ...migration.exports import CHUNK_SCALE_WHILE_PAUSED, SlotExport
 from ...migration.handover import DURABILITY_MISMATCH_MESSAGE, DurableHandovers
 from ...migration.jobs import JobState, MigrationDirection, SlotMigrationJob
 from ...platforms import clocks
@@ -48,15 +48,15 @@ from .slot_retries import RetryBackoff, reclaim_slots
 from .valkey_transfer import ValkeyTransfer
 
 #: The slots are closed when at most this many keys must be sent again...
-_DIRTY_FEW: Final = 64
+_DIRTY_KEYS_BEFORE_PAUSE_MAX: Final = 64
 #: ... or after this many rounds, because some keys always change...
 _CATCH_UP_ROUNDS_MAX: Final = 8
 #: ... or if a round makes no progress, because clients change keys as fast as they are sent.
-_REQUIRED_SHRINK_RATIO: Final = 0.8
+_DIRTY_KEY_SHRINK_RATIO: Final = 0.8
 #: How long requests for the slots are held while the outcome of a handover is unknown. This isn't
 #: configurable, because reopening the slots too early would lose writes.
-_SLOTS_CLOSED_MAX_S: Final = 5.0
-_EPOCH_TRIES: Final = 10
+_UNKNOWN_HANDOVER_PAUSE_MAX_S: Final = 5.0
+_EPOCH_AGREEMENT_ATTEMPTS: Final = 10
 _EPOCH_RETRY_DELAY_S: Final = 0.02
 _RETRY_DELAY_S: Final = 0.1
 _HANDOVER_TIMEOUT_MESSAGE: Final = "The handover took too long"
@@ -83,7 +83,7 @@ async def _try_syncslots_step(link: SlotLink, *args: bytes) -> str | None:
 async def _send_dirty_keys(export: SlotExport, link: SlotLink) -> None:
     """Send changed keys, until the target has confirmed all of them."""
     while export.dirty_count:
-        await link.send_chunks(partial(export.next_chunk, PAUSED_CHUNK_SCALE))
+        await link.send_chunks(partial(export.next_chunk, CHUNK_SCALE_WHILE_PAUSED))
 
 
 class SlotSender:
@@ -94,36 +94,36 @@ class SlotSender:
     ) -> None:
         self._machine = machine
         self._plane = plane
-        self._contexts = contexts
+        self._tls_contexts = contexts
         #: Only one handover at a time, so that their config epochs don't conflict.
         self._handover_lock = trio.Lock()
         self._send_channel, self._receive_channel = trio.open_memory_channel[SlotMigrationJob](
             math.inf
         )
-        machine.parts[SlotMigration].connect(self)
-        self._fetcher = LibraryFetcher(machine, plane, self._connect)
+        machine.parts[SlotMigrationCoordinator].set_transport(self)
+        self._library_fetcher = LibraryFetcher(machine, plane, self._connect)
 
-    def begin(self, job: SlotMigrationJob) -> None:
+    def start_offset(self, job: SlotMigrationJob) -> None:
         """Start an export, or ask the source of an import to start one."""
         self._send_channel.send_nowait(job)
 
     async def run(self) -> None:
         """Serve until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._fetcher.run)
+            nursery.start_soon(self._library_fetcher.run)
             async for job in self._receive_channel:
-                nursery.start_soon(self._transfer, job)
+                nursery.start_soon(self._run_job, job)
 
-    async def _transfer(self, job: SlotMigrationJob) -> None:
-        migration = self._machine.parts[SlotMigration]
+    async def _run_job(self, job: SlotMigrationJob) -> None:
+        migration = self._machine.parts[SlotMigrationCoordinator]
         with trio.CancelScope() as scope:
-            job.stop = scope.cancel
+            job.stop_callback = scope.cancel
             if job.has_ended:
                 return
             try:
                 await (
                     self._export
-                    if job.operation is MigrationDirection.EXPORT
+                    if job.direction is MigrationDirection.EXPORT
                     else self._run_import_job
                 )(job)
             except JobEndedError:
@@ -135,7 +135,7 @@ class SlotSender:
                 self._machine.log.exception("A slot migration failed", failure)
                 update_clock(self._machine.clock)
                 migration.fail(job, "Internal error")
-            self._plane.flush_awake()
+            self._plane.flush_woken_clients()
 
     # --- the connection --------------------------------------------------------------------------
 
@@ -143,7 +143,7 @@ class SlotSender:
         """Open an authenticated connection to the other node of a job."""
         cluster = self._machine.cluster
         assert cluster is not None
-        is_export = job.operation is MigrationDirection.EXPORT
+        is_export = job.direction is MigrationDirection.EXPORT
         role, node_id = ("target", job.target_id) if is_export else ("source", job.source_id)
         node = cluster.core.state.maybe_member(node_id)
         if node is None or not node.ip:
@@ -151,7 +151,7 @@ class SlotSender:
         address = Address(node.ip, node.port)
         try:
             with trio.fail_after(REPLY_TIMEOUT_S):
-                stream = await dial(*address, self._contexts())
+                stream = await dial(*address, self._tls_contexts())
                 if nodes := node_auth_if_required(self._machine.parts):
                     await authenticate(
                         stream, nodes.start_handshake(node_id, address, LOGIN_AS_NODE)
@@ -167,14 +167,14 @@ class SlotSender:
             if config.masterauth:
                 user = (config.masteruser.encode(),) if config.masteruser else ()
                 await link.call(b"AUTH", *user, config.masterauth.encode())
-            await self._check_identity(link, node_id, role)
+            await self._check_peer_node_id(link, node_id, role)
         except BaseException:
             await link.close()
             raise
         return link
 
     @staticmethod
-    async def _check_identity(link: SlotLink, node_id: str, role: str) -> None:
+    async def _check_peer_node_id(link: SlotLink, node_id: str, role: str) -> None:
         """Raise SlotLinkError if a different node has taken over the expected address."""
         try:
             found = await link.call(b"CLUSTER", b"MYID")
@@ -191,7 +191,7 @@ class SlotSender:
 
     async def _run_import_job(self, job: SlotMigrationJob) -> None:
         """Ask the source for an export. The ESTABLISH of that export cancels this task."""
-        self._machine.parts[SlotMigration].advance_job(job, JobState.CONNECTING)
+        self._machine.parts[SlotMigrationCoordinator].set_active_job_state(job, JobState.CONNECTING)
         try:
             link = await self._connect(job)
             try:
@@ -217,12 +217,12 @@ class SlotSender:
                 raise
             # Retrying would keep redis-cli waiting for an hour.
             update_clock(self._machine.clock)
-            self._machine.parts[SlotMigration].cancel(
+            self._machine.parts[SlotMigrationCoordinator].cancel(
                 job,
                 f"Cancelled because the source answered: {failure.reply}. It must be a Clustrio "
                 "node that accepts masterauth; for other servers, see reported-redis-version",
             )
-            self._plane.flush_awake()
+            self._plane.flush_woken_clients()
             return
         task = (b"TARGET", job.target_id.encode(), b"TASK", job.task_id.encode())
         while True:
@@ -232,23 +232,26 @@ class SlotSender:
     # --- one job ---------------------------------------------------------------------------------
 
     async def _export(self, job: SlotMigrationJob) -> None:
-        migration, backoff = self._machine.parts[SlotMigration], RetryBackoff(self._machine)
+        migration, backoff = (
+            self._machine.parts[SlotMigrationCoordinator],
+            RetryBackoff(self._machine),
+        )
         while (reason := migration_unavailable_reason(self._machine.parts[Cluster])) is not None:
-            await backoff.pause(reason)
+            await backoff.wait_before_retry(reason)
         link = await self._connect(job)
         try:
-            migration.advance_job(job, JobState.ESTABLISHING)
+            migration.set_active_job_state(job, JobState.ESTABLISHING)
             job_args = [b"NAME", job.name.encode(), *_slotsrange_args(job)]
             args = [b"ESTABLISH", b"SOURCE", job.source_id.encode(), *job_args]
             if job.task_id:
                 args += (b"TASK", job.task_id.encode())
             # Only Clustrio targets request exports, and probing one would end its waiting job.
-            is_clustrio_target = bool(job.task_id) or await self._is_clustrio(link, job_args)
-            is_durable = self._machine.parts[Cluster].shard.is_enabled
+            is_clustrio_target = bool(job.task_id) or await self._is_target_clustrio(link, job_args)
+            is_durable = self._machine.parts[Cluster].durable_shard.is_durable_mode_on
             if not is_durable:
                 backoff = RetryBackoff(self._machine)
                 while (reason := await _try_syncslots_step(link, *args)) is not None:
-                    await backoff.pause(reason)
+                    await backoff.wait_before_retry(reason)
             elif is_clustrio_target:
                 job.target_shard_id = await self._establish_durable_import(link, args)
             else:
@@ -264,7 +267,7 @@ class SlotSender:
             # some during the copy.
             await self._send_libraries(job, link, libraries)
             async with self._handover_lock:
-                await (self._hand_over_durably if is_durable else self._hand_over)(
+                await (self._hand_over_to_durable_shard if is_durable else self._hand_over)(
                     job, export, link
                 )
         finally:
@@ -272,7 +275,7 @@ class SlotSender:
 
     async def _establish_durable_import(self, link: SlotLink, args: Sequence[bytes]) -> str:
         """Start an import in another durable shard, and return that shard's name."""
-        own_shard_id = self._machine.parts[Cluster].shard.shard_id
+        own_shard_id = self._machine.parts[Cluster].durable_shard.shard_id
         reply = await link.call(*SYNCSLOTS, *args, b"SHARD", own_shard_id.encode())
         try:
             return parse_id(reply.decode() if isinstance(reply, bytes) else "")
@@ -280,7 +283,7 @@ class SlotSender:
             raise SlotLinkError(DURABILITY_MISMATCH_MESSAGE) from None
 
     @staticmethod
-    async def _is_clustrio(link: SlotLink, args: Sequence[bytes]) -> bool:
+    async def _is_target_clustrio(link: SlotLink, args: Sequence[bytes]) -> bool:
         """Return whether the target supports our protocol. If not, it may be a Valkey node."""
         try:
             await link.call(*SYNCSLOTS, b"STATUS", *args)
@@ -298,8 +301,10 @@ class SlotSender:
         Without `cluster-join`, the tool that adds the node is responsible for this, as in Redis.
         """
         cluster, functions = self._machine.parts[Cluster], self._machine.parts[Functions]
-        is_new = cluster.planning is not None and job.target_id not in cluster.core.state.owners
-        libraries = functions.sources()
+        is_new = (
+            cluster.planning is not None and job.target_id not in cluster.core.state.slot_owners
+        )
+        libraries = functions.library_sources()
         if is_new and libraries != sent:
             # A former shard still has its old libraries, whose function names may conflict.
             await link.call(b"FUNCTION", b"RESTORE", functions.dump(), b"FLUSH")
@@ -307,24 +312,30 @@ class SlotSender:
 
     async def _copy_keys(self, job: SlotMigrationJob, export: SlotExport, link: SlotLink) -> None:
         """Send all keys once, then those that have changed, until few are left."""
-        migration = self._machine.parts[SlotMigration]
+        migration = self._machine.parts[SlotMigrationCoordinator]
         await link.send_chunks(lambda: [] if export.has_read_all_slots else export.next_chunk())
-        migration.advance_job(job, JobState.STREAMING)
+        migration.set_active_job_state(job, JobState.STREAMING)
         # There's no need to wait for a durable shard, because the record that assigns the slots
         # follows the keys in its log.
-        awaits_replicas = not job.target_shard_id and await self._await_replicas(job, export, link)
+        awaits_replicas = not job.target_shard_id and await self._wait_for_target_replicas(
+            job, export, link
+        )
         previous_dirty_count = math.inf
         for _ in range(_CATCH_UP_ROUNDS_MAX):
             if (
-                export.dirty_count <= _DIRTY_FEW
-                or export.dirty_count > previous_dirty_count * _REQUIRED_SHRINK_RATIO
+                export.dirty_count <= _DIRTY_KEYS_BEFORE_PAUSE_MAX
+                or export.dirty_count > previous_dirty_count * _DIRTY_KEY_SHRINK_RATIO
             ):
                 return
             previous_dirty_count = export.dirty_count
-            await self._send_round(export, link, export.key_count + export.dirty_count)
-            awaits_replicas = awaits_replicas and await self._await_replicas(job, export, link)
+            await self._send_catch_up_round(
+                export, link, export.sent_key_count + export.dirty_count
+            )
+            awaits_replicas = awaits_replicas and await self._wait_for_target_replicas(
+                job, export, link
+            )
 
-    async def _await_replicas(
+    async def _wait_for_target_replicas(
         self, job: SlotMigrationJob, export: SlotExport, link: SlotLink
     ) -> bool:
         """Wait until the target's replicas have the keys. Return False if one is too slow.
@@ -332,7 +343,7 @@ class SlotSender:
         Without this wait, a failover of the target could lose keys of any age, not just recent
         writes. With `cluster-give-up never`, a slow replica therefore fails the job.
         """
-        if not export.key_count or await link.call(*SYNCSLOTS, b"REPLICATE"):
+        if not export.sent_key_count or await link.call(*SYNCSLOTS, b"REPLICATE"):
             return True
         if self._machine.config.cluster_give_up == "never":
             raise SlotLinkError(_SLOW_REPLICA_MESSAGE)
@@ -342,43 +353,48 @@ class SlotSender:
         )
         return False
 
-    async def _send_round(self, export: SlotExport, link: SlotLink, key_count_limit: int) -> None:
+    async def _send_catch_up_round(
+        self, export: SlotExport, link: SlotLink, key_count_limit: int
+    ) -> None:
         """Send the keys that are dirty now, but not the keys that change during the round."""
         await link.send_chunks(
-            lambda: [] if export.key_count >= key_count_limit else export.next_chunk()
+            lambda: [] if export.sent_key_count >= key_count_limit else export.next_chunk()
         )
 
     async def _hand_over(self, job: SlotMigrationJob, export: SlotExport, link: SlotLink) -> None:
         """Close the slots, send the remaining keys, and let the target take the slots."""
-        migration = self._machine.parts[SlotMigration]
-        for _ in range(_EPOCH_TRIES):
+        migration = self._machine.parts[SlotMigrationCoordinator]
+        for _ in range(_EPOCH_AGREEMENT_ATTEMPTS):
             epoch = await self._agree_on_epoch(job, link)
-            await self._close_slots(job)
+            await self._pause_slot_requests(job)
             closed_at_s = clocks.monotonic()
             try:
-                with self._plane.scheduler.urgent():
-                    is_done = await self._change_owner(job, export, link, epoch)
+                with self._plane.scheduler.prioritize_trio_tasks():
+                    is_done = await self._transfer_slot_ownership(job, export, link, epoch)
             finally:
-                job.pause_ms = (clocks.monotonic() - closed_at_s) * 1000
+                job.pause_duration_ms = (clocks.monotonic() - closed_at_s) * 1000
             if is_done:
                 self._machine.log.notice(
-                    f"Slot migration {job.name}: {export.key_count} keys, {job.byte_count} bytes, "
-                    f"requests for the slots were paused for {job.pause_ms:.1f} ms"
+                    f"Slot migration {job.name}: {export.sent_key_count} keys, {job.byte_count} "
+                    f"bytes, requests for the slots were paused for {job.pause_duration_ms:.1f} ms"
                 )
                 return
-            migration.withdraw_grant(job)
-            self._plane.flush_awake()
+            migration.withdraw_handover_grant(job)
+            self._plane.flush_woken_clients()
             await trio.sleep(_EPOCH_RETRY_DELAY_S)
         raise SlotLinkError("The target did not take over the slots")
 
     async def _agree_on_epoch(self, job: SlotMigrationJob, link: SlotLink) -> int:
         """Return an epoch that a majority has granted to both nodes; raises SlotLinkError."""
-        migration, backoff = self._machine.parts[SlotMigration], RetryBackoff(self._machine)
+        migration, backoff = (
+            self._machine.parts[SlotMigrationCoordinator],
+            RetryBackoff(self._machine),
+        )
         while True:
             while (reason := migration.reserve_epoch(job)) is not None:
-                await backoff.pause(reason)
+                await backoff.wait_before_retry(reason)
             try:
-                reason = await _try_syncslots_step(link, b"RESERVE", b"%d" % job.epoch)
+                reason = await _try_syncslots_step(link, b"RESERVE", b"%d" % job.handover_epoch)
             except TargetReplyError as failure:
                 if failure.reply != SYNTAX_ERROR.text.decode():
                     raise
@@ -387,12 +403,12 @@ class SlotSender:
                 assert isinstance(epoch, int)
                 return epoch
             if reason is None:
-                return job.epoch
-            if reason.endswith(EPOCH_IN_USE_ERROR.text):
-                job.epoch = 0
-            await backoff.pause(reason)
+                return job.handover_epoch
+            if reason.endswith(EPOCH_IN_USE_ERROR.error_message):
+                job.handover_epoch = 0
+            await backoff.wait_before_retry(reason)
 
-    async def _hand_over_durably(
+    async def _hand_over_to_durable_shard(
         self, job: SlotMigrationJob, export: SlotExport, link: SlotLink
     ) -> None:
         """Close the slots, send the remaining keys, and hand the slots to another durable shard.
@@ -400,40 +416,42 @@ class SlotSender:
         This task is canceled once the target shard has decided. The connection must stay open until
         then, or the target drops the keys and declines.
         """
-        await self._close_slots(job)
+        await self._pause_slot_requests(job)
         closed_at_s = clocks.monotonic()
         reason: str | None = _HANDOVER_TIMEOUT_MESSAGE
         try:
-            with trio.move_on_after(self._machine.parts[SlotMigration].pause_max_s):
+            with trio.move_on_after(
+                self._machine.parts[SlotMigrationCoordinator].handover_pause_max_s
+            ):
                 while reason is not None:
                     # Nothing may happen between the last check for changes and the record.
                     await _send_dirty_keys(export, link)
                     update_clock(self._machine.clock)
-                    reason = self._machine.parts[DurableHandovers].give(job)
-                    self._plane.flush_awake()
+                    reason = self._machine.parts[DurableHandovers].hand_over_slots(job)
+                    self._plane.flush_woken_clients()
                     await trio.sleep(math.inf if reason is None else _EPOCH_RETRY_DELAY_S)
         finally:
-            job.pause_ms = (clocks.monotonic() - closed_at_s) * 1000
+            job.pause_duration_ms = (clocks.monotonic() - closed_at_s) * 1000
         if reason is not None:
             raise SlotLinkError(reason)
         # Return errors to clients from now on, rather than blocking them indefinitely.
-        self._machine.parts[SlotMigration].release(job)
-        self._plane.flush_awake()
+        self._machine.parts[SlotMigrationCoordinator].release_export(job)
+        self._plane.flush_woken_clients()
         await trio.sleep_forever()
 
-    async def _close_slots(self, job: SlotMigrationJob) -> None:
+    async def _pause_slot_requests(self, job: SlotMigrationJob) -> None:
         while True:
             update_clock(self._machine.clock)
-            if self._machine.parts[SlotMigration].close_slots(job):
+            if self._machine.parts[SlotMigrationCoordinator].pause_slot_requests(job):
                 return
             await trio.sleep(0.005)
 
-    async def _change_owner(
+    async def _transfer_slot_ownership(
         self, job: SlotMigrationJob, export: SlotExport, link: SlotLink, epoch: int
     ) -> bool:
         """Hand over the slots. Return False if either node refused and nothing changed."""
-        migration = self._machine.parts[SlotMigration]
-        with trio.move_on_after(migration.pause_max_s) as scope:
+        migration = self._machine.parts[SlotMigrationCoordinator]
+        with trio.move_on_after(migration.handover_pause_max_s) as scope:
             # Nothing may happen between the last check for changes and the grant.
             await _send_dirty_keys(export, link)
         if scope.cancelled_caught:
@@ -441,8 +459,8 @@ class SlotSender:
         if job.has_ended:
             return True
         update_clock(self._machine.clock)
-        deadline_s = trio.current_time() + _SLOTS_CLOSED_MAX_S
-        reason = migration.grant_handover(job, int(_SLOTS_CLOSED_MAX_S * 2000))
+        deadline_s = trio.current_time() + _UNKNOWN_HANDOVER_PAUSE_MAX_S
+        reason = migration.grant_handover(job, int(_UNKNOWN_HANDOVER_PAUSE_MAX_S * 2000))
         if reason == WRITES_PAUSED_MESSAGE:
             raise SlotLinkError(WRITES_PAUSED_MESSAGE)
         if reason is not None:
@@ -464,14 +482,14 @@ class SlotSender:
                 migration.complete_export(job, epoch)
         if not job.has_ended:
             await reclaim_slots(self._machine, job, epoch)
-        self._plane.flush_awake()
+        self._plane.flush_woken_clients()
         return True
 
     async def _resolve_interrupted_handover(
         self, job: SlotMigrationJob, epoch: int, deadline_s: float
     ) -> None:
         """End an interrupted handover if the target or the bus reports its result in time."""
-        migration = self._machine.parts[SlotMigration]
+        migration = self._machine.parts[SlotMigrationCoordinator]
         self._machine.log.warning(f"Slot migration {job.name}: lost the target during the handover")
         outcome: bytes | int | None = None
         while outcome is None and not job.has_ended and trio.current_time() < deadline_s:

@@ -8,14 +8,14 @@ import trio
 
 from ...data.propagation import encode_command
 from ...machine import Machine
-from ...migration.coordinator import SlotMigration
-from ...migration.exports import PAUSED_CHUNK_SCALE, SlotExport
+from ...migration.coordinator import SlotMigrationCoordinator
+from ...migration.exports import CHUNK_SCALE_WHILE_PAUSED, SlotExport
 from ...migration.jobs import JobState, SlotMigrationJob
 from ...migration.valkey import (
     ACK,
     ACK_INTERVAL_MS,
-    GRANTED,
-    PAUSED,
+    FAILOVER_GRANTED,
+    PAUSED_CONTROL_MESSAGE,
     REQUEST_FAILOVER,
     REQUEST_PAUSE,
     SNAPSHOT_END,
@@ -27,11 +27,11 @@ from .slot_link import REPLY_TIMEOUT_S, LinkLostError, SlotLink, SlotLinkError
 from .slot_retries import reclaim_slots, reserve_epoch
 
 #: The slots are closed when at most this many keys must be sent again, or after this many rounds.
-_DIRTY_FEW: Final = 64
+_DIRTY_KEYS_BEFORE_PAUSE_MAX: Final = 64
 _CATCH_UP_ROUNDS_MAX: Final = 8
 #: How long requests for the slots are held while the outcome of a handover is unknown. This isn't
 #: configurable, because reopening the slots too early would lose writes.
-_SLOTS_CLOSED_MAX_S: Final = 5.0
+_UNKNOWN_HANDOVER_PAUSE_MAX_S: Final = 5.0
 
 
 class ValkeyTransfer:
@@ -41,12 +41,12 @@ class ValkeyTransfer:
         self, machine: Machine, job: SlotMigrationJob, export: SlotExport, link: SlotLink
     ) -> None:
         self._machine = machine
-        self._migration = machine.parts[SlotMigration]
+        self._migration = machine.parts[SlotMigrationCoordinator]
         self._job = job
         self._export = export
         self._link = link
         self._send_lock = trio.Lock()
-        self._step_received_events = {REQUEST_PAUSE: trio.Event(), REQUEST_FAILOVER: trio.Event()}
+        self._control_message_events = {REQUEST_PAUSE: trio.Event(), REQUEST_FAILOVER: trio.Event()}
 
     async def run(self, handover_lock: trio.Lock) -> None:
         """Run the job; raises SlotLinkError."""
@@ -55,13 +55,13 @@ class ValkeyTransfer:
                 # The target expects an ACK before anything else.
                 await self._write(encode_control_message(ACK))
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._receive_steps)
+                    nursery.start_soon(self._receive_control_messages)
                     nursery.start_soon(self._send_heartbeats)
                     await self._copy_keys()
                     await stack.enter_async_context(handover_lock)
                     await reserve_epoch(self._machine, self._job)
                     started_s = trio.current_time()
-                    await self._close_slots()
+                    await self._pause_and_send_final_keys()
                     nursery.cancel_scope.cancel()
             except BaseExceptionGroup as group:
                 failure: BaseException = group
@@ -71,15 +71,15 @@ class ValkeyTransfer:
             try:
                 await self._grant_slots()
             finally:
-                self._job.pause_ms = (trio.current_time() - started_s) * 1000
+                self._job.pause_duration_ms = (trio.current_time() - started_s) * 1000
 
     # --- messages ---------------------------------------------------------------------------------
 
-    async def _receive_steps(self) -> None:
+    async def _receive_control_messages(self) -> None:
         while True:
-            name = await self._link.receive_step()
+            name = await self._link.receive_control_message()
             if name != ACK:
-                event = self._step_received_events.get(name)
+                event = self._control_message_events.get(name)
                 if event is None or event.is_set():
                     raise SlotLinkError(f"Unexpected message from the target: {name.decode()}")
                 event.set()
@@ -95,9 +95,9 @@ class ValkeyTransfer:
         async with self._send_lock:
             await self._link.send(data)
 
-    async def _wait_for_step(self, name: bytes) -> None:
+    async def _wait_for_control_message(self, name: bytes) -> None:
         with trio.move_on_after(REPLY_TIMEOUT_S):
-            await self._step_received_events[name].wait()
+            await self._control_message_events[name].wait()
             return
         raise SlotLinkError(f"The target did not send {name.decode()}")
 
@@ -117,46 +117,48 @@ class ValkeyTransfer:
             update_clock(self._machine.clock)
             await self._send_chunk(export.next_chunk())
         await self._write(encode_control_message(SNAPSHOT_END))
-        export.force_select()
-        await self._wait_for_step(REQUEST_PAUSE)
-        self._migration.advance_job(self._job, JobState.STREAMING)
+        export.force_select_db()
+        await self._wait_for_control_message(REQUEST_PAUSE)
+        self._migration.set_active_job_state(self._job, JobState.STREAMING)
         previous_dirty_count = math.inf
         for _ in range(_CATCH_UP_ROUNDS_MAX):
-            if not _DIRTY_FEW < export.dirty_count < previous_dirty_count:
+            if not _DIRTY_KEYS_BEFORE_PAUSE_MAX < export.dirty_count < previous_dirty_count:
                 return
             previous_dirty_count = export.dirty_count
-            key_count_limit = export.key_count + export.dirty_count
-            while export.dirty_count and export.key_count < key_count_limit:
+            key_count_limit = export.sent_key_count + export.dirty_count
+            while export.dirty_count and export.sent_key_count < key_count_limit:
                 await self._send_chunk(export.next_chunk())
 
-    async def _close_slots(self) -> None:
+    async def _pause_and_send_final_keys(self) -> None:
         """Hold all requests for the slots, and send the remaining keys."""
         while True:
             update_clock(self._machine.clock)
-            if self._migration.close_slots(self._job):
+            if self._migration.pause_slot_requests(self._job):
                 break
             await trio.sleep(0.005)
         try:
-            with trio.fail_after(self._migration.pause_max_s):
-                await self._send_changes()
-                await self._write(encode_control_message(PAUSED))
-                await self._wait_for_step(REQUEST_FAILOVER)
+            with trio.fail_after(self._migration.handover_pause_max_s):
+                await self._send_dirty_keys()
+                await self._write(encode_control_message(PAUSED_CONTROL_MESSAGE))
+                await self._wait_for_control_message(REQUEST_FAILOVER)
                 # Keys may have expired in the meantime.
-                await self._send_changes()
+                await self._send_dirty_keys()
         except trio.TooSlowError:
             raise SlotLinkError("The handover took too long") from None
 
-    async def _send_changes(self) -> None:
+    async def _send_dirty_keys(self) -> None:
         while self._export.dirty_count:
-            await self._send_chunk(self._export.next_chunk(PAUSED_CHUNK_SCALE))
+            await self._send_chunk(self._export.next_chunk(CHUNK_SCALE_WHILE_PAUSED))
 
     async def _grant_slots(self) -> None:
         """Let the target take the slots. The job ends when the bus reports the new owner."""
         migration, job = self._migration, self._job
         update_clock(self._machine.clock)
-        if (refusal := migration.grant_handover(job, int(_SLOTS_CLOSED_MAX_S * 2000))) is not None:
+        if (
+            refusal := migration.grant_handover(job, int(_UNKNOWN_HANDOVER_PAUSE_MAX_S * 2000))
+        ) is not None:
             raise SlotLinkError(refusal)
         with contextlib.suppress(LinkLostError):  # The target may have received it anyway.
-            await self._write(encode_control_message(GRANTED))
-        await trio.sleep(_SLOTS_CLOSED_MAX_S)
-        await reclaim_slots(self._machine, job, job.epoch)
+            await self._write(encode_control_message(FAILOVER_GRANTED))
+        await trio.sleep(_UNKNOWN_HANDOVER_PAUSE_MAX_S)
+        await reclaim_slots(self._machine, job, job.handover_epoch)

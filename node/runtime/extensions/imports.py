@@ -14,7 +14,7 @@ from ...platforms import clocks, threads
 _HEARTBEAT_INTERVAL_S: Final = 0.02
 
 
-def import_and_keep_alive(keep_alive: Callable[[int], None], name: str) -> None:
+def import_with_heartbeats(keep_alive: Callable[[int], None], name: str) -> None:
     """Import a module in a thread, calling `keep_alive` with the elapsed milliseconds."""
     started_s = clocks.monotonic()
 

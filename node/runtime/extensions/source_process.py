@@ -15,14 +15,14 @@ from ...sources.write_behind import WriteBehindQueue
 from ..clients.dataplane import DataPlane
 
 #: The number of keys that the process loads concurrently.
-_LOADER_COUNT: Final = 8
+_CONCURRENT_KEY_LOADS: Final = 8
 _RESTART_DELAY_MIN_S: Final = 0.1
 _RESTART_DELAY_MAX_S: Final = 30.0
-_NO_ADDRESS: Final = ":0"
+_PLACEHOLDER_CLIENT_ADDRESS: Final = ":0"
 _WORKER_MODULE: Final = "clustrio.node.runtime.extensions.source_worker"
 
 
-class SourceProcess:
+class SourceWorkerSupervisor:
     """The helper process that runs a node's source functions."""
 
     def __init__(self, plane: DataPlane, log: Log, directory: str) -> None:
@@ -41,13 +41,13 @@ class SourceProcess:
         if machine.config.enable_debug_command == "yes":
             self._worker_args.insert(0, "--show-errors")
         for source in DECLARED_SOURCES:
-            machine.parts[SourceLoads].declare(source.pattern.text, source.wait_ms)
-            if source.write is not None:
+            machine.parts[SourceLoads].declare(source.pattern.text, source.client_timeout_ms)
+            if source.writer_function is not None:
                 machine.parts[WriteBehindQueue].declare(
-                    source.pattern.text, source.confirm_ms, source.can_map_to_row
+                    source.pattern.text, source.save_timeout_ms, source.can_map_to_row
                 )
-        self._connection_count = _LOADER_COUNT + sum(
-            each.write is not None for each in DECLARED_SOURCES
+        self._connection_count = _CONCURRENT_KEY_LOADS + sum(
+            each.writer_function is not None for each in DECLARED_SOURCES
         )
 
     async def run(self) -> None:
@@ -74,10 +74,13 @@ class SourceProcess:
     async def _run_child(self, child_lifeline: sockets.Socket) -> int:
         with ExitStack() as stack:
             connections = [
-                stack.enter_context(self._connect()) for _ in range(self._connection_count)
+                stack.enter_context(self._open_worker_connection())
+                for _ in range(self._connection_count)
             ]
             command = [sys.executable, "-m", _WORKER_MODULE, *self._worker_args]
-            process = await sockets.start_child(command, [child_lifeline, *connections])
+            process = await sockets.start_child_with_sockets(
+                command, [child_lifeline, *connections]
+            )
         try:
             assert process.stdout is not None
             unfinished = b""
@@ -91,14 +94,14 @@ class SourceProcess:
             with trio.CancelScope(shield=True):
                 await process.wait()
 
-    def _connect(self) -> sockets.Socket:
+    def _open_worker_connection(self) -> sockets.Socket:
         """Open a connection to the node with full permissions, and return the other end."""
         node_end, worker_end = sockets.open_pair()
-        session = self._plane.add(node_end)
+        session = self._plane.add_client(node_end)
         # On Windows, the pair uses TCP, but it must not look like a client from outside.
-        session.address = session.local_address = _NO_ADDRESS
-        session.account = self._plane.machine.parts[Accounts].node
+        session.address = session.local_address = _PLACEHOLDER_CLIENT_ADDRESS
+        session.acl_user = self._plane.machine.parts[Accounts].internal_user
         session.authenticated, session.name = True, b"clustrio-source"
         session.stream.on_authenticated()
-        session.reclassify()
+        session.reevaluate_gating()
         return worker_end

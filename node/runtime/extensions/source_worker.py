@@ -23,18 +23,23 @@ import hiredis
 from ...client.channel import Argument, Channel, Command, PipelineReplies
 from ...config import Config
 from ...platforms import clocks, files, process, sockets, threads
-from ...sources.declaring import DECLARED_SOURCES, FAILURE_TTL_MS, SourceFunction, find
+from ...sources.declaring import (
+    DECLARED_SOURCES,
+    FAILURE_TTL_MS,
+    SourceFunction,
+    find_source_for_key,
+)
 from .files import load_extensions
 
 _CHUNK_BYTES: Final = 1 << 16
 
 #: The maximum number of failures per round, which is enough to isolate a bad change in a large
 #: batch. After that, the database is probably down, so the worker pauses.
-_FAILURES_PER_ROUND_MAX: Final = 12
+_WRITE_FAILURES_PER_ROUND_MAX: Final = 12
 _BACKOFF_MAX_MS: Final = 600_000
-_POLL_MIN_S: Final = 0.05
+_CHANGE_POLL_INTERVAL_MIN_S: Final = 0.05
 _RETRY_S: Final = 1.0
-_BLOCK_MS: Final = 1_000
+_BLOCKING_READ_TIMEOUT_MS: Final = 1_000
 
 Source = SourceFunction[..., Any]
 #: Awaits a result if it is a coroutine.
@@ -62,12 +67,12 @@ class NodeConnection:
 
     def call(self, *command: Argument) -> Any:
         """Send a command and wait for its reply, which can be an error."""
-        ticket, data = self._channel.send(command)
+        ticket, data = self._channel.encode_pipeline(command)
         try:
             self._socket.sendall(data)
             while received := self._socket.recv(_CHUNK_BYTES):
                 for event in self._channel.receive(received):
-                    if isinstance(event, PipelineReplies) and event.ticket == ticket:
+                    if isinstance(event, PipelineReplies) and event.pipeline_id == ticket:
                         return event.replies[0]
         except OSError as failure:
             raise NodeGoneError from failure
@@ -93,8 +98,8 @@ class MissingKeyLoader:
         *,
         shows_errors: bool = False,
     ) -> None:
-        self._node = node
-        self._shows_errors = shows_errors
+        self._node_connection = node
+        self._reveals_error_messages = shows_errors
         self._sources = sources
         self._await_result = await_result
 
@@ -102,14 +107,16 @@ class MissingKeyLoader:
         """Load keys until the node closes the connection."""
         patterns = [each.pattern.text for each in self._sources]
         while True:
-            for key, token in self._node.call_with_retry("SOURCE", "SERVE", *patterns):
-                reply = self._node.call(*self.load_key(key, token))
+            for key, token in self._node_connection.call_with_retry("SOURCE", "SERVE", *patterns):
+                reply = self._node_connection.call(*self.load_key(key, token))
                 if isinstance(reply, hiredis.ReplyError):
-                    self._node.call("SOURCE", "FAIL", key, token, FAILURE_TTL_MS, str(reply))
+                    self._node_connection.call(
+                        "SOURCE", "FAIL", key, token, FAILURE_TTL_MS, str(reply)
+                    )
 
     def load_key(self, key: bytes, token: bytes) -> Command:
         """Load a key, and return the command that reports the result to the node."""
-        source = find(self._sources, key)
+        source = find_source_for_key(self._sources, key)
         if source is None:
             return ("SOURCE", "FILL", key, token, FAILURE_TTL_MS)
         try:
@@ -118,16 +125,18 @@ class MissingKeyLoader:
                 return ("SOURCE", "FILL", key, token, FAILURE_TTL_MS)
             result = self._await_result(source(**arguments))
             if result is None:
-                return ("SOURCE", "FILL", key, token, source.absent_ms)
-            value, ttl_ms = source.stored(result)
+                return ("SOURCE", "FILL", key, token, source.not_found_ttl_ms)
+            value, ttl_ms = source.encode_with_ttl(result)
         except Exception as failure:
             traceback.print_exc()
-            reason = _error_text(failure, f" in {source.__name__}", shows_errors=self._shows_errors)
+            reason = _error_text(
+                failure, f" in {source.__name__}", shows_errors=self._reveals_error_messages
+            )
             return ("SOURCE", "FAIL", key, token, FAILURE_TTL_MS, reason)
         return ("SOURCE", "FILL", key, token, ttl_ms, value)
 
 
-class ChangeWriter:
+class WriteBehindWorker:
     """Writes the changes of one source to the database, in batches."""
 
     def __init__(
@@ -138,8 +147,8 @@ class ChangeWriter:
         *,
         shows_errors: bool = False,
     ) -> None:
-        self._node = node
-        self._shows_errors = shows_errors
+        self._node_connection = node
+        self._reveals_error_messages = shows_errors
         self._source = source
         self._await_result = await_result
         #: The current backoff for each key whose change the database has rejected, in milliseconds.
@@ -149,21 +158,23 @@ class ChangeWriter:
     def run(self) -> None:
         """Write changes until the node closes the connection."""
         source = self._source
-        args = (source.pattern.text, source.behind_ms, source.batch)
+        args = (source.pattern.text, source.write_delay_ms, source.batch)
         # If clients wait for confirmation, block on the node instead of polling.
-        block_args = ("BLOCK", _BLOCK_MS) if source.confirm_ms else ()
+        block_args = ("BLOCK", _BLOCKING_READ_TIMEOUT_MS) if source.save_timeout_ms else ()
         while True:
-            changes = self._node.call_with_retry("SOURCE", "UNSAVED", *block_args, *args)
+            changes = self._node_connection.call_with_retry("SOURCE", "UNSAVED", *block_args, *args)
             self._failure_count = 0
             if changes:
                 ((_, _, version), *_) = changes
-                self.save(self.without_unmapped_keys([each[:2] for each in changes]), version)
-            if self._failure_count >= _FAILURES_PER_ROUND_MAX:
+                self.write_batch(
+                    self.reject_keys_without_row([each[:2] for each in changes]), version
+                )
+            if self._failure_count >= _WRITE_FAILURES_PER_ROUND_MAX:
                 clocks.sleep(_RETRY_S)
             elif self._failure_count or not (changes or block_args):
-                clocks.sleep(min(max(source.behind_ms / 2000, _POLL_MIN_S), 1))
+                clocks.sleep(min(max(source.write_delay_ms / 2000, _CHANGE_POLL_INTERVAL_MIN_S), 1))
 
-    def without_unmapped_keys(
+    def reject_keys_without_row(
         self, changes: Sequence[tuple[bytes, bytes]]
     ) -> Sequence[tuple[bytes, bytes]]:
         """Return the changes whose keys map to a row, and report the rest as refused.
@@ -178,40 +189,44 @@ class ChangeWriter:
             f"{len(unmapped)} changed keys don't map to any row, for example {min(unmapped)!r}",
             flush=True,
         )
-        self._node.call("SOURCE", "REFUSED", _BACKOFF_MAX_MS, "no row can have this key", *unmapped)
+        self._node_connection.call(
+            "SOURCE", "REFUSED", _BACKOFF_MAX_MS, "no row can have this key", *unmapped
+        )
         return [(key, payload) for key, payload in changes if key not in unmapped]
 
-    def save(self, changes: Sequence[tuple[bytes, bytes]], version: int) -> None:
+    def write_batch(self, changes: Sequence[tuple[bytes, bytes]], version: int) -> None:
         """Write a batch. If the database rejects it, split it in half and retry."""
-        if not changes or self._failure_count >= _FAILURES_PER_ROUND_MAX:
+        if not changes or self._failure_count >= _WRITE_FAILURES_PER_ROUND_MAX:
             return
         source = self._source
         try:
-            values = {source.writer_key_of(key): _value_of(payload) for key, payload in changes}
-            self._await_result(source.save(values, version))
+            values = {
+                source.key_to_writer_arg(key): _value_of_change(payload) for key, payload in changes
+            }
+            self._await_result(source.call_writer(values, version))
         except Exception as failure:
             self._failure_count += 1
             if len(changes) > 1:
                 middle = len(changes) // 2
-                self.save(changes[:middle], version)
-                self.save(changes[middle:], version)
+                self.write_batch(changes[:middle], version)
+                self.write_batch(changes[middle:], version)
                 return
             traceback.print_exc()
             ((key, _),) = changes
-            pause_ms = self._backoff_ms_by_key.get(key, max(source.behind_ms, FAILURE_TTL_MS))
+            pause_ms = self._backoff_ms_by_key.get(key, max(source.write_delay_ms, FAILURE_TTL_MS))
             self._backoff_ms_by_key[key] = min(2 * pause_ms, _BACKOFF_MAX_MS)
-            reason = _error_text(failure, "", shows_errors=self._shows_errors)
-            self._node.call("SOURCE", "REFUSED", pause_ms, reason, key)
+            reason = _error_text(failure, "", shows_errors=self._reveals_error_messages)
+            self._node_connection.call("SOURCE", "REFUSED", pause_ms, reason, key)
             return
         saved: list[bytes | int] = []
         for key, payload in changes:
             self._backoff_ms_by_key.pop(key, None)
             saved += [key, payload, self._ttl_ms(payload)]
-        self._node.call("SOURCE", "SAVED", *saved)
+        self._node_connection.call("SOURCE", "SAVED", *saved)
 
     def _ttl_ms(self, payload: bytes) -> int:
         try:
-            return self._source.stored(payload[1:])[1] if payload else 1
+            return self._source.encode_with_ttl(payload[1:])[1] if payload else 1
         except Exception:
             # `ttl` may expect the type that the source function returns, but clients can store
             # anything. Use a short TTL, so that the next reader reloads the row.
@@ -219,7 +234,7 @@ class ChangeWriter:
             return FAILURE_TTL_MS
 
 
-def _value_of(payload: bytes) -> bytes | None:
+def _value_of_change(payload: bytes) -> bytes | None:
     """Return the value in a change, or None if the key was deleted."""
     return payload[1:] if payload else None
 
@@ -246,7 +261,7 @@ def main(args: Sequence[str]) -> None:
     shows_errors = args[0] == "--show-errors"
     args = args[shows_errors:]
     lifeline, *connections = sockets.receive_passed()
-    threads.start(partial(_exit_with_node, lifeline), "lifeline")
+    threads.start(partial(_exit_when_node_exits, lifeline), "lifeline")
     for stream in (sys.stdout, sys.stderr):
         # The node decodes the output as UTF-8, which isn't the default on Windows.
         assert isinstance(stream, TextIOWrapper)
@@ -267,15 +282,15 @@ def main(args: Sequence[str]) -> None:
         await_result = make_result_awaiter(stack, DECLARED_SOURCES)
         nodes = [NodeConnection(each) for each in connections]
         savers = [
-            ChangeWriter(nodes.pop(), each, await_result, shows_errors=shows_errors)
+            WriteBehindWorker(nodes.pop(), each, await_result, shows_errors=shows_errors)
             for each in DECLARED_SOURCES
-            if each.write is not None
+            if each.writer_function is not None
         ]
         loaders = [
             MissingKeyLoader(node, DECLARED_SOURCES, await_result, shows_errors=shows_errors)
             for node in nodes
         ]
-        workers: list[MissingKeyLoader | ChangeWriter] = [*savers, *loaders]
+        workers: list[MissingKeyLoader | WriteBehindWorker] = [*savers, *loaders]
         started = [
             threads.start(partial(_run_worker, each), "source", is_daemon=False) for each in workers
         ]
@@ -283,14 +298,14 @@ def main(args: Sequence[str]) -> None:
             thread.join()
 
 
-def _exit_with_node(lifeline: sockets.Socket) -> None:
+def _exit_when_node_exits(lifeline: sockets.Socket) -> None:
     """Exit once the node is gone. Workers don't notice that while waiting for the database."""
     with suppress(ConnectionError):  # Windows resets the connections of a killed process.
         lifeline.recv(1)
     process.exit_now(0)
 
 
-def _run_worker(worker: MissingKeyLoader | ChangeWriter) -> None:
+def _run_worker(worker: MissingKeyLoader | WriteBehindWorker) -> None:
     try:
         worker.run()
     except NodeGoneError:

@@ -30,60 +30,64 @@ class ExtensionWatchdog:
 
     def __init__(self, config: Config) -> None:
         self._config = config
-        self._thread = threads.current_id()
+        self._node_thread_id = threads.current_id()
         #: The time limit applies to CPU time, which is unaffected by machine load.
-        self._cpu_time = clocks.cpu_clock_of_this_thread()
+        self._node_thread_cpu_clock = clocks.cpu_clock_of_this_thread()
         #: The number of the command to interrupt, and the most recently sampled command and line.
         self._overdue_command_number = 0
-        self._last_sample: tuple[int, int | None] = (0, None)
+        self._last_sampled_number_and_line: tuple[int, int | None] = (0, None)
 
     def start(self) -> None:
         """Start the watchdog for the current thread."""
-        running = THREAD_STATE.running
-        running.is_monitored = True
-        interrupt: Callable[[RunningCommand], None] = self._interrupt_in_thread
+        running = THREAD_STATE.running_command
+        running.is_run_time_monitored = True
+        interrupt: Callable[[RunningCommand], None] = self._raise_in_node_thread
         if threads.is_main_thread():
-            signals.handle_alarms(self._on_signal)
+            signals.set_alarm_handler(self._on_signal)
             interrupt = _send_signal
         threads.start(partial(self._watch, running, interrupt), "extension guard")
 
-    def sampled_line(self, number: int) -> int | None:
+    def slow_function_line(self, number: int) -> int | None:
         """Return the line at which the given command was last sampled, if any."""
-        return self._last_sample[1] if self._last_sample[0] == number else None
+        return (
+            self._last_sampled_number_and_line[1]
+            if self._last_sampled_number_and_line[0] == number
+            else None
+        )
 
     def _watch(self, running: RunningCommand, interrupt: Callable[[RunningCommand], None]) -> None:
         """Sample the node's thread and enforce the time limit."""
         number, since = 0, clocks.monotonic()
-        spent_s, cpu_s = 0.0, self._cpu_time()
+        spent_s, cpu_s = 0.0, self._node_thread_cpu_clock()
         while True:
             clocks.sleep(_SAMPLE_INTERVAL_S)
-            now, before_s, cpu_s = clocks.monotonic(), cpu_s, self._cpu_time()
-            if running.number != number:
-                number, since, spent_s = running.number, now, 0.0
+            now, before_s, cpu_s = clocks.monotonic(), cpu_s, self._node_thread_cpu_clock()
+            if running.command_number != number:
+                number, since, spent_s = running.command_number, now, 0.0
             elif running.function is None:
                 if now - since > _WATCHDOG_IDLE_TIMEOUT_S:
-                    running.is_monitored = False
+                    running.is_run_time_monitored = False
                     return
-            elif running.update_budget is None:
+            elif running.index_update_budget is None:
                 spent_s += cpu_s - before_s
             function = running.function
             if function is None:
                 continue
             # Don't store the frame, or it would keep the command's values alive after a DEL.
-            line = _current_line(sys._current_frames().get(self._thread), function.__code__)
-            self._last_sample = number, line
+            line = _current_line(sys._current_frames().get(self._node_thread_id), function.__code__)
+            self._last_sampled_number_and_line = number, line
             limit_s = self._config.extension_time_limit / 1000
             if limit_s and spent_s >= limit_s:
                 self._overdue_command_number, spent_s = number, 0.0
                 interrupt(running)
 
     def _on_signal(self, frame: FrameType | None) -> None:
-        if self._can_interrupt(THREAD_STATE.running, frame):
+        if self._can_interrupt(THREAD_STATE.running_command, frame):
             raise TimeLimitError
 
-    def _interrupt_in_thread(self, running: RunningCommand) -> None:
-        if self._can_interrupt(running, sys._current_frames().get(self._thread)):
-            threads.raise_in_thread(self._thread, TimeLimitError)
+    def _raise_in_node_thread(self, running: RunningCommand) -> None:
+        if self._can_interrupt(running, sys._current_frames().get(self._node_thread_id)):
+            threads.raise_in_thread(self._node_thread_id, TimeLimitError)
 
     def _can_interrupt(self, running: RunningCommand, frame: FrameType | None) -> bool:
         """Return whether it's safe to raise here. If not, the current `call` raises when done."""
@@ -93,19 +97,19 @@ class ExtensionWatchdog:
             or session is None
             # A replica must finish every command that its primary has executed.
             or session.context.clock.is_replaying
-            or running.number != self._overdue_command_number
-            or running.update_budget is not None
+            or running.command_number != self._overdue_command_number
+            or running.index_update_budget is not None
         ):
             return False
         if _current_line(frame, function.__code__) is None:
             return False
         # Don't interrupt a nested command, or replicas wouldn't receive its partial changes.
-        running.late = self._overdue_command_number
-        return not running.is_calling
+        running.timed_out_command_number = self._overdue_command_number
+        return not running.is_in_nested_command
 
 
 def _send_signal(_: RunningCommand) -> None:
-    signals.send_alarm()
+    signals.send_alarm_to_main_thread()
 
 
 def _current_line(frame: FrameType | None, code: object) -> int | None:

@@ -16,7 +16,7 @@ from ...dispatch.acl.accounts import Accounts
 from ...dispatch.session import Session
 from ...errors import CommandError
 from ...extensions.execution import CallError, Error
-from ...extensions.work import PAUSE, DoneCallback, ShardRequest, ThreadJob
+from ...extensions.work import NO_OP_YIELD_JOB, AllShardsRequest, DoneCallback, ThreadJob
 from ..clients.containment import FATAL_ON_ERROR, ClientTasks
 from ..clients.dataplane import DataPlane
 from ..clients.inner_link import InProcessLink
@@ -28,7 +28,7 @@ from ..system.tls import TlsContexts
 #: The maximum number of queued jobs.
 _QUEUED_JOBS_MAX: Final = 1000
 #: The fraction of a busy node's time for commands that resume after a pause or threaded work.
-_CPU_SHARE: Final = 0.2
+_RESUMED_COMMANDS_CPU_SHARE: Final = 0.2
 _QUEUE_FULL_ERROR: Final = CommandError(b"TRYAGAIN too many extension tasks are queued")
 #: A node is considered failed after `cluster-node-timeout` of silence, but no sooner than this.
 _UNREACHABLE_TIMEOUT_MIN_S: Final = 2.0
@@ -53,16 +53,18 @@ class ExtensionJobRunner:
         self._threads = WorkerThreadPool(plane, "extension", self._machine.config.extension_workers)
         self._queued_job_count = 0
         #: The commands that are ready to resume, with the results of their jobs.
-        self._ready: deque[tuple[DoneCallback, Any, BaseException | None]] = deque()
+        self._commands_ready_to_resume: deque[tuple[DoneCallback, Any, BaseException | None]] = (
+            deque()
+        )
         self._chore = self._machine.chores.add(
             "extensions",
             self._resume_next_command,
-            self._ready.__len__,
+            self._commands_ready_to_resume.__len__,
             high_backlog=10,
-            share=_CPU_SHARE,
+            share=_RESUMED_COMMANDS_CPU_SHARE,
         )
         self._links: dict[Address, Link] = {}
-        self._tasks = ClientTasks(plane.flush_awake)
+        self._tasks = ClientTasks(plane.flush_woken_clients)
 
     async def run(self) -> None:
         """Serve until cancelled."""
@@ -74,41 +76,43 @@ class ExtensionJobRunner:
             while self._links:
                 self._links.popitem()[1].close()
 
-    def begin(self, session: Session, job: ThreadJob | ShardRequest, done: DoneCallback) -> None:
+    def start_offset(
+        self, session: Session, job: ThreadJob | AllShardsRequest, done: DoneCallback
+    ) -> None:
         """Start the job and call `done` when it finishes. Raise CommandError if overloaded."""
         if self._queued_job_count >= _QUEUED_JOBS_MAX:
             raise _QUEUE_FULL_ERROR
         finish = partial(self._schedule_resume, done)
-        if isinstance(job, ShardRequest):
+        if isinstance(job, AllShardsRequest):
             self._tasks.start(session, partial(self._run_shard_request, session, job, done))
             self._plane.scheduler.call_soon()
-        elif job is PAUSE:
+        elif job is NO_OP_YIELD_JOB:
             finish(None, None)
         else:
-            self._threads.begin(partial(job.function, *job.arguments), finish)
+            self._threads.start_offset(partial(job.function, *job.arguments), finish)
         self._queued_job_count += 1
 
     def _schedule_resume(
         self, done: DoneCallback, result: Any, failure: BaseException | None
     ) -> None:
-        self._ready.append((done, result, failure))
+        self._commands_ready_to_resume.append((done, result, failure))
         self._chore.wake()
 
     def _resume_next_command(self, is_time_up: Callable[[], bool]) -> bool:
         """Resume only one command, because a single command may use up the chore's time slice."""
-        done, result, failure = self._ready.popleft()
+        done, result, failure = self._commands_ready_to_resume.popleft()
         self._queued_job_count -= 1
         done(result, failure)
         # The command may have woken up trio tasks.
         self._plane.scheduler.call_soon()
-        return bool(self._ready)
+        return bool(self._commands_ready_to_resume)
 
     async def _run_shard_request(
-        self, session: Session, request: ShardRequest, done: DoneCallback
+        self, session: Session, request: AllShardsRequest, done: DoneCallback
     ) -> None:
         replies, failure = None, None
         try:
-            with self._plane.scheduler.urgent():
+            with self._plane.scheduler.prioritize_trio_tasks():
                 replies = await self._query_all_primaries(session, request)
         except CommandError as refusal:
             failure = refusal
@@ -123,21 +127,21 @@ class ExtensionJobRunner:
     # --- other nodes -----------------------------------------------------------------------------
 
     async def _query_all_primaries(
-        self, session: Session, request: ShardRequest
+        self, session: Session, request: AllShardsRequest
     ) -> list[Reply | Error]:
         """Return the replies of all primaries. Raise Error if any of them fails."""
         inner = InProcessLink(self._plane, session.address, session.local_address)
         try:
             # Run with the node's permissions. The client's command has already been checked, and
             # other nodes don't have the client's permissions either.
-            inner.impersonate(session, protocol=3, account=self._machine.parts[Accounts].node)
-            command = [
-                arg if isinstance(arg, bytes) else str(arg).encode() for arg in request.words
-            ]
+            inner.impersonate(
+                session, protocol=3, account=self._machine.parts[Accounts].internal_user
+            )
+            command = [arg if isinstance(arg, bytes) else str(arg).encode() for arg in request.args]
             if self._machine.cluster is None:
                 return [_check_shard_reply((await inner.call([command]))[0], "this node", request)]
             routing = self._machine.cluster.routing
-            own, owners = routing.own_address(), routing.primaries()
+            own, owners = routing.own_address(), routing.primary_ids_by_address()
             replies: dict[Address, Reply] = {}
             commands = [command]
             if self._machine.config.cluster_databases > 1:
@@ -146,7 +150,7 @@ class ExtensionJobRunner:
             async with trio.open_nursery() as nursery:
                 for address, node_id in owners.items():
                     link = inner if address == own else None
-                    silence_ms = partial(routing.silence_ms, node_id)
+                    silence_ms = partial(routing.node_silence_ms, node_id)
                     nursery.start_soon(
                         self._query_primary, address, link, silence_ms, commands, replies
                     )
@@ -175,7 +179,7 @@ class ExtensionJobRunner:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(give_up)
             try:
-                replies[address] = await self._call(address, inner, commands)
+                replies[address] = await self._call_node(address, inner, commands)
             except _CONNECTION_ERRORS as failure:
                 reason = str(failure) or type(failure).__name__
             nursery.cancel_scope.cancel()
@@ -197,7 +201,7 @@ class ExtensionJobRunner:
                 return "it is unreachable"
         return "the request timed out"
 
-    async def _call(
+    async def _call_node(
         self, address: Address, inner: InProcessLink | None, commands: list[list[bytes]]
     ) -> Reply:
         if inner is not None:
@@ -216,7 +220,7 @@ class ExtensionJobRunner:
                 nodes.start_handshake_at(address, LOGIN_AS_NODE), self._contexts()
             )
         else:
-            link = await Link.to(*address, self._contexts())
+            link = await Link.connect(*address, self._contexts())
             if config.masterauth:
                 login = ["AUTH", config.masteruser or "default", config.masterauth]
         (reply,) = await link.call([["HELLO", 3, *login]])
@@ -226,7 +230,7 @@ class ExtensionJobRunner:
         return link
 
 
-def _check_shard_reply(reply: Reply, node_name: str, request: ShardRequest) -> Reply | Error:
+def _check_shard_reply(reply: Reply, node_name: str, request: AllShardsRequest) -> Reply | Error:
     if not isinstance(reply, hiredis.ReplyError):
         return reply
     code, _, text = str(CallError(str(reply))).partition(" ")

@@ -23,7 +23,7 @@ from ...machine import Machine
 from ...resp.encoder import Resp2, integer
 from .splitting import NULL_REPLY_PREFIXES, Args, RequestPart, RequestPlan, propagate_errors
 
-_READ_COMMANDS: Final = frozenset(
+_MULTI_KEY_READ_COMMANDS: Final = frozenset(
     {
         *("lcs", "pfcount"),
         *("sdiff", "sdiffcard", "sinter", "sintercard", "sunion", "sunioncard"),
@@ -31,13 +31,13 @@ _READ_COMMANDS: Final = frozenset(
     }
 )
 #: Commands that store their result, mapped to the index of the destination among their keys.
-_STORE_COMMANDS: Final = {
+_DESTINATION_INDEX_BY_COMMAND: Final = {
     **dict.fromkeys(("bitop", "geosearchstore", "sdiffstore", "sinterstore", "sunionstore"), 0),
     **dict.fromkeys(("zdiffstore", "zinterstore", "zrangestore", "zunionstore"), 0),
     **dict.fromkeys(("georadius", "georadiusbymember"), -1),
 }
 #: Commands that pop elements, mapped to the positions of their timeout and numkeys arguments.
-_POP_COMMANDS: Final[dict[str, tuple[int | None, int | None]]] = {
+_POP_COMMAND_ARG_POSITIONS: Final[dict[str, tuple[int | None, int | None]]] = {
     "lmpop": (None, 1),
     "zmpop": (None, 1),
     "blmpop": (1, 2),
@@ -65,11 +65,11 @@ class ScratchServer:
         config = Config()
         config.load('save ""\n')
         self._machine = Machine(config, log, rng, timer, clock)
-        self._session = self._machine.connect("", "")
+        self._session = self._machine.connect_client("", "")
 
     def run(self, *commands: Args) -> list[bytes]:
         """Run commands in order, and return their replies."""
-        return [self._machine.receive(self._session, encode(each)) for each in commands]
+        return [self._machine.process_input(self._session, encode(each)) for each in commands]
 
     def clear(self, protocol: int) -> None:
         """Delete all values, and switch to the given protocol version."""
@@ -85,14 +85,14 @@ def plan_cross_node_command(
     name = command.full_name
     if name == "copy":
         return _plan_copy(args)
-    if name in _POP_COMMANDS:
-        return _CrossNodePop(command, args, scratch_server().clock, encoder).look()
-    if name in _READ_COMMANDS or name in _STORE_COMMANDS:
+    if name in _POP_COMMAND_ARG_POSITIONS:
+        return _CrossNodePop(command, args, scratch_server().clock, encoder).plan_existence_check()
+    if name in _MULTI_KEY_READ_COMMANDS or name in _DESTINATION_INDEX_BY_COMMAND:
         return _plan_on_scratch_server(command, args, scratch_server(), encoder.protocol)
     return None
 
 
-def _read_only_part(name: bytes, key: bytes) -> RequestPart:
+def _single_key_read_part(name: bytes, key: bytes) -> RequestPart:
     return RequestPart(key_slot(key), [(name, key)], is_read_only=True)
 
 
@@ -106,7 +106,7 @@ def _plan_on_scratch_server(
 ) -> RequestPlan:
     assert command.key_finder is not None
     keys = [*command.key_finder(args)]
-    position = _STORE_COMMANDS.get(command.full_name)
+    position = _DESTINATION_INDEX_BY_COMMAND.get(command.full_name)
     target = None if position is None else keys.pop(position)
     keys = list(dict.fromkeys(keys))
 
@@ -128,7 +128,9 @@ def _plan_on_scratch_server(
             [RequestPart(key_slot(target), [request])], propagate_errors(lambda _: reply)
         )
 
-    return RequestPlan([_read_only_part(b"DUMP", key) for key in keys], propagate_errors(work))
+    return RequestPlan(
+        [_single_key_read_part(b"DUMP", key) for key in keys], propagate_errors(work)
+    )
 
 
 def _plan_copy(args: Args) -> RequestPlan | None:
@@ -155,7 +157,8 @@ def _plan_copy(args: Args) -> RequestPlan | None:
         return reply if reply.startswith(b"-") else integer(1)
 
     return RequestPlan(
-        [_read_only_part(b"DUMP", source), _read_only_part(b"PTTL", source)], propagate_errors(copy)
+        [_single_key_read_part(b"DUMP", source), _single_key_read_part(b"PTTL", source)],
+        propagate_errors(copy),
     )
 
 
@@ -169,7 +172,7 @@ class _CrossNodePop:
         """Raise CommandError if the timeout is invalid."""
         assert command.key_finder is not None
         self._args = [*args]
-        timeout, self._numkeys_index = _POP_COMMANDS[command.full_name]
+        timeout, self._numkeys_index = _POP_COMMAND_ARG_POSITIONS[command.full_name]
         self._keys: Sequence[bytes] = command.key_finder(args)
         self._clock = clock
         self._null_reply = encoder.null_array
@@ -178,12 +181,12 @@ class _CrossNodePop:
         self._deadline_ms: int | None = 0
         if timeout is not None:
             timeout_ms = parse_seconds_timeout_as_ms(args[timeout], clock.now_ms)
-            self._deadline_ms = clock.steady_ms + timeout_ms if timeout_ms else None
+            self._deadline_ms = clock.unfrozen_now_ms + timeout_ms if timeout_ms else None
             self._args[timeout] = _SHORT_BLOCK_TIMEOUT
 
-    def look(self, pause_ms: int = 0) -> RequestPlan:
+    def plan_existence_check(self, pause_ms: int = 0) -> RequestPlan:
         """Return the step that checks which keys exist."""
-        parts = [_read_only_part(b"EXISTS", key) for key in self._keys]
+        parts = [_single_key_read_part(b"EXISTS", key) for key in self._keys]
         return RequestPlan(parts, propagate_errors(self._pop_first_existing_key), pause_ms)
 
     def _pop_first_existing_key(self, counts: list[bytes]) -> bytes | RequestPlan:
@@ -209,8 +212,8 @@ class _CrossNodePop:
     def _poll_again(self) -> bytes | RequestPlan:
         pause_ms = self._poll_interval_ms
         if self._deadline_ms is not None:
-            pause_ms = min(pause_ms, self._deadline_ms - self._clock.steady_ms)
+            pause_ms = min(pause_ms, self._deadline_ms - self._clock.unfrozen_now_ms)
             if pause_ms <= 0:
                 return self._null_reply
         self._poll_interval_ms = min(2 * self._poll_interval_ms, _POLL_INTERVAL_MAX_MS)
-        return self.look(pause_ms)
+        return self.plan_existence_check(pause_ms)

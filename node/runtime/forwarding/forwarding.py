@@ -1,8 +1,8 @@
 """Forward requests to the nodes that own their keys, for clients that aren't cluster-aware.
 
-The gate calls `Forwarder.take` instead of redirecting the client. The client is then blocked, as
-with a blocking command, so that its replies stay in order. Subsequent requests in its pipeline are
-forwarded in the same batch, as long as they are also for other nodes.
+The gate calls `Forwarder.try_forward` instead of redirecting the client. The client is then
+blocked, as with a blocking command, so that its replies stay in order. Subsequent requests in its
+pipeline are forwarded in the same batch, as long as they are also for other nodes.
 
 Each client has its own links, which authenticate as the same user. The other nodes therefore check
 permissions, and WATCH, WAIT and write ordering work as they do on a single server.
@@ -18,7 +18,7 @@ import trio
 
 from ....slots.address import Address
 from ...client.channel import Channel, Command, Reply
-from ...client.exchange import (
+from ...client.cluster_request import (
     ClusterRequest,
     ConnectionLost,
     Done,
@@ -49,7 +49,7 @@ from . import splitting
 from .combining import ScratchServer, plan_cross_node_command
 from .relaying import (
     BATCH_REQUESTS_MAX,
-    LOST_REPLY,
+    UNKNOWN_OUTCOME_MARKER,
     ForwardedRequest,
     ForwardingLinks,
     Relay,
@@ -63,7 +63,7 @@ from .splitting import (
     RequestPlanner,
     applies_to_all_nodes,
     can_block,
-    needs_combining,
+    needs_cross_slot_combining,
 )
 
 #: A node is considered failed after `cluster-node-timeout` of silence, but no sooner than this.
@@ -94,27 +94,34 @@ class Forwarder:
         machine = self._machine = plane.machine
         self._plane = plane
         self._topology = topology
-        self._slots_reply = b""
-        self._contexts = contexts
+        self._last_cluster_slots_reply = b""
+        self._tls_contexts = contexts
         self._own_address = own_address
-        self._planner = planner
+        self._request_planner = planner
         self._scratch_server: ScratchServer | None = None
         self._gate = machine.gate
         self._clients = machine.clients
         self._watched_keys = machine.parts[WatchedKeys]
-        self.tasks = ClientTasks(plane.flush_awake)
-        for command in machine.gate.commands.values():
+        self.tasks = ClientTasks(plane.flush_woken_clients)
+        for command in machine.gate.commands_by_original_name.values():
             for each in (command, *command.subcommands.values()):
                 if applies_to_all_nodes(each.spec):
                     each.require_routing()
-        machine.gate.set_forward(self.take)
+        machine.gate.set_forwarder(self.try_forward)
         if planner is splitting:
-            Relay(plane, topology, is_remote_slot, self.tasks, self._retry, self._reply_timeout_ms)
+            Relay(
+                plane,
+                topology,
+                is_remote_slot,
+                self.tasks,
+                self._retry_unanswered_batch,
+                self._reply_timeout_ms,
+            )
 
     # --- intercepting requests --------------------------------------------------------------------
 
-    def take(self, session: Session, command: registry.Command, args: list[bytes]) -> bool:
-        """Take over a request; see `checks.Forward`."""
+    def try_forward(self, session: Session, command: registry.Command, args: list[bytes]) -> bool:
+        """Take over a request; see `checks.ForwardFunction`."""
         suppresses_reply = NoReply in session.features
         if Trait.ALLOWED_WHILE_SUBSCRIBED in command.traits:
             raise CommandError(
@@ -130,22 +137,22 @@ class Forwarder:
                 )
             return False
         else:
-            call = self._call_of_transaction(
+            call = self._build_transaction_request(
                 session, command, args, suppresses_reply=suppresses_reply
             )
-        links = session.feature(ForwardingLinks)
+        links = session.feature_state(ForwardingLinks)
         if links is None:
             links = ForwardingLinks()
-            session.start(links)
+            session.start_feature(links)
         scope = trio.CancelScope()
         reason = "forwarded" if can_block(command.spec) else "paused"
         wait = Wait(reason, None, lambda: session.encoder.null_array, scope.cancel)
         self._clients.park(session, wait)
-        self.tasks.start(session, partial(self._serve, session, links, call, scope))
+        self.tasks.start(session, partial(self._forward_and_reply, session, links, call, scope))
         self._plane.scheduler.call_soon()
         return True
 
-    def _call_of_transaction(
+    def _build_transaction_request(
         self,
         session: Session,
         command: registry.Command,
@@ -154,25 +161,25 @@ class Forwarder:
         suppresses_reply: bool,
     ) -> ForwardedRequest:
         assert session.queue is not None
-        watched, watch = remote_watched_keys(session), session.feature(ClientWatchState)
-        if watch is not None and watch.places:
+        watched, watch = remote_watched_keys(session), session.feature_state(ClientWatchState)
+        if watch is not None and watch.existed_by_watched_key:
             raise CROSS_SLOT
-        transaction = self._planner.split_transaction(session.queue, watched)
+        transaction = self._request_planner.split_transaction(session.queue, watched)
         discard_transaction(session)
         return ForwardedRequest(command, args, suppresses_reply, transaction, bool(watched))
 
-    def _following(self, session: Session) -> Iterator[ForwardedRequest]:
+    def _next_remote_requests(self, session: Session) -> Iterator[ForwardedRequest]:
         """Yield the next requests in the pipeline, as long as they are for other nodes."""
         for _ in range(min(BATCH_REQUESTS_MAX, len(session.backlog))):
             args = session.backlog[0]
-            command = self._gate.find(args[0]) if args else None
+            command = self._gate.find_command(args[0]) if args else None
             if (
                 command is None
                 or command.subcommands
                 or not command.spec.accepts_arg_count(len(args))
                 or Trait.NOT_QUEUED_IN_MULTI in command.traits
                 or can_block(command.spec)
-                or needs_combining(command, args)
+                or needs_cross_slot_combining(command, args)
             ):
                 return
             try:
@@ -187,7 +194,7 @@ class Forwarder:
 
     # --- executing requests -----------------------------------------------------------------------
 
-    async def _serve(
+    async def _forward_and_reply(
         self,
         session: Session,
         links: ForwardingLinks,
@@ -197,18 +204,18 @@ class Forwarder:
         with scope:
             calls = [call]
             is_urgent = not can_block(call.command.spec)
-            with self._plane.scheduler.urgent() if is_urgent else nullcontext():
+            with self._plane.scheduler.prioritize_trio_tasks() if is_urgent else nullcontext():
                 if (
-                    call.transaction is None
+                    call.transaction_plan is None
                     and is_urgent
-                    and not needs_combining(call.command, call.args)
+                    and not needs_cross_slot_combining(call.command, call.args)
                 ):
-                    calls += self._following(session)
+                    calls += self._next_remote_requests(session)
                 replies = await self._execute_requests(session, links, calls)
             received = [
                 reply
                 for reply, each in zip(replies, calls, strict=True)
-                if reply == LOST_REPLY or not each.suppresses_reply
+                if reply == UNKNOWN_OUTCOME_MARKER or not each.suppresses_reply
             ]
             # Check explicitly, because cancellation only takes effect at a checkpoint.
             if not scope.cancel_called:
@@ -218,11 +225,11 @@ class Forwarder:
         # The client is no longer blocked, but replies may still be in flight.
         links.close()
 
-    async def _retry(self, batch: RelayBatch, scope: trio.CancelScope) -> None:
+    async def _retry_unanswered_batch(self, batch: RelayBatch, scope: trio.CancelScope) -> None:
         """Retry the requests for which `Relay` didn't get a reply."""
         with scope:
             indexes = [index for index, reply in enumerate(batch.replies) if reply is None]
-            calls = [batch.calls[index] for index in indexes]
+            calls = [batch.requests[index] for index in indexes]
             replies = await self._execute_requests(batch.session, batch.links, calls)
             for index, reply in zip(indexes, replies, strict=True):
                 batch.replies[index] = reply
@@ -238,7 +245,7 @@ class Forwarder:
         """Return one encoded reply for each request."""
         if calls[0].has_watched_keys:
             answer = await self._run_watched_transaction(session, links, calls[0])
-            return [await self._run_remaining_steps(session, links, calls[0], answer)]
+            return [await self._run_remaining_plan_steps(session, links, calls[0], answer)]
         links.reset_if_session_changed(session)
         refusal = None
         if self._topology.is_outdated or any(
@@ -256,45 +263,47 @@ class Forwarder:
             try:
                 if refusal is not None and applies_to_all_nodes(call.command.spec):
                     raise refusal
-                plan = call.transaction or self._planner.split(
+                plan = call.transaction_plan or self._request_planner.split(
                     call.command,
                     call.args,
-                    self._topology.primaries,
+                    self._topology.first_slot_per_primary,
                     self._machine.rng,
                     combine_keys,
                 )
             except CommandError as failure:
                 answers.append(failure.encoded)
                 continue
-            call_exchanges = self._make_exchanges(call, plan)
+            call_exchanges = self._make_cluster_requests(call, plan)
             exchanges += call_exchanges
             answers.append(partial(_merge_replies, plan, call_exchanges))
-        await self._deliver(
+        await self._send_until_answered(
             session, links, exchanges, has_timeout=not can_block(calls[0].command.spec)
         )
         replies = [
-            await self._run_remaining_steps(session, links, call, answer())
+            await self._run_remaining_plan_steps(session, links, call, answer())
             for call, answer in zip(calls, answers, strict=True)
         ]
         if calls[0].command.full_name == "watch" and replies[0].startswith(b"+"):
             keys = calls[0].args[1:]
             address = self._topology.owner(exchanges[0].slot)
-            links.watching[address] = links.open[address]
+            links.links_with_watched_keys[address] = links.link_by_address[address]
             self._watched_keys.watch_remote_keys(session, keys)
         return replies
 
-    def _make_exchanges(self, call: ForwardedRequest, plan: RequestPlan) -> list[ClusterRequest]:
+    def _make_cluster_requests(
+        self, call: ForwardedRequest, plan: RequestPlan
+    ) -> list[ClusterRequest]:
         return [
             ClusterRequest(
                 self._topology,
                 part.slot,
                 *part.commands,
-                is_idempotent=call.is_repeatable or part.is_read_only,
+                is_idempotent=call.is_idempotent or part.is_read_only,
             )
             for part in plan.parts
         ]
 
-    async def _run_remaining_steps(
+    async def _run_remaining_plan_steps(
         self,
         session: Session,
         links: ForwardingLinks,
@@ -304,8 +313,8 @@ class Forwarder:
         """Run the remaining steps of a request that needs several sequential exchanges."""
         while isinstance(answer, RequestPlan):
             await trio.sleep(answer.delay_ms / 1000)
-            exchanges = self._make_exchanges(call, answer)
-            await self._deliver(
+            exchanges = self._make_cluster_requests(call, answer)
+            await self._send_until_answered(
                 session, links, exchanges, has_timeout=not can_block(call.command.spec)
             )
             update_clock(self._machine.clock)
@@ -324,45 +333,45 @@ class Forwarder:
         self, session: Session, links: ForwardingLinks, call: ForwardedRequest
     ) -> bytes | RequestPlan:
         """Run a transaction, aborting it if the watched keys may have changed."""
-        assert call.transaction is not None
-        (part,) = call.transaction.parts
+        assert call.transaction_plan is not None
+        (part,) = call.transaction_plan.parts
         address = self._topology.owner(part.slot)
-        link = links.watching.pop(address, None)
-        if link is None or link is not links.open.get(address) or not link.is_open:
+        link = links.links_with_watched_keys.pop(address, None)
+        if link is None or link is not links.link_by_address.get(address) or not link.is_open:
             return session.encoder.null_array
         try:
             with trio.fail_after(self._reply_timeout_ms() / 1000):
                 replies = await link.call(part.commands)
         except _CONNECTION_ERRORS:
-            links.drop(address)
-            return LOST_REPLY
+            links.close_link(address)
+            return UNKNOWN_OUTCOME_MARKER
         if any(
             isinstance(each, hiredis.ReplyError) and parse_redirect(str(each), "")
             for each in replies
         ):
             return session.encoder.null_array
-        return call.transaction.merge([_encode_reply(replies[-1])])
+        return call.transaction_plan.merge_replies([_encode_reply(replies[-1])])
 
     async def _refresh_slot_map(
         self, session: Session, links: ForwardingLinks
     ) -> CommandError | None:
         """Fetch the slot map from a node. Return the error if the node rejects the request."""
         exchange = ClusterRequest(self._topology, None, [b"CLUSTER", b"SLOTS"])
-        await self._deliver(session, links, [exchange], has_timeout=True)
-        reply = _reply_of_exchange(exchange)
+        await self._send_until_answered(session, links, [exchange], has_timeout=True)
+        reply = _reply_of_cluster_request(exchange)
         if reply.startswith(b"-"):
             return CommandError(reply[1:-2])
-        if reply != self._slots_reply or self._topology.is_outdated:
+        if reply != self._last_cluster_slots_reply or self._topology.is_outdated:
             reader = hiredis.Reader()
             reader.feed(reply)
             self._topology.update_from_cluster_slots(reader.gets(), self._topology.owner(None)[0])
-            self._slots_reply = reply
+            self._last_cluster_slots_reply = reply
         return None
 
     def _reply_timeout_ms(self) -> int:
         return max(_REPLY_TIMEOUT_MIN_MS, self._machine.config.cluster_node_timeout)
 
-    async def _deliver(
+    async def _send_until_answered(
         self,
         session: Session,
         links: ForwardingLinks,
@@ -393,8 +402,8 @@ class Forwarder:
         timeout_s: float,
     ) -> None:
         """Send commands to one node."""
-        steps = [each.step for each in exchanges if isinstance(each.step, Send)]
-        await trio.sleep(max(step.pause_ms for step in steps) / 1000)
+        steps = [each.next_step for each in exchanges if isinstance(each.next_step, Send)]
+        await trio.sleep(max(step.delay_ms for step in steps) / 1000)
         commands = [command for step in steps for command in step.commands]
         was_sent = False
         try:
@@ -402,14 +411,14 @@ class Forwarder:
                 link = await self._get_or_open_link(session, links, address)
                 was_sent = True
                 replies = await link.call(commands)
-                if address in links.nodes_without_error_marks:
+                if address in links.nodes_without_script_marks:
                     replies = await add_script_error_marks(
                         link, [step.commands for step in steps], replies
                     )
         except _CONNECTION_ERRORS:
-            links.drop(address)
+            links.close_link(address)
             for each in exchanges:
-                each.failed(was_sent=was_sent)
+                each.on_connection_failed(was_sent=was_sent)
         except _LoginRejectedError as refusal:
             distribute_replies(exchanges, [refusal.reply] * len(commands))
         else:
@@ -418,10 +427,10 @@ class Forwarder:
     async def _get_or_open_link(
         self, session: Session, links: ForwardingLinks, address: Address
     ) -> Link | InProcessLink:
-        link = links.open.get(address)
+        link = links.link_by_address.get(address)
         if link is None or not link.is_open:
-            links.drop(address)
-            link = links.open[address] = await self._connect(session, links, address)
+            links.close_link(address)
+            link = links.link_by_address[address] = await self._connect(session, links, address)
         if isinstance(link, InProcessLink):
             link.impersonate(session)
         return link
@@ -435,15 +444,15 @@ class Forwarder:
             host, port = self._own_address()
             if address in ((host, port), ("", port)):
                 inner = InProcessLink(self._plane, session.address, session.local_address, channel)
-                inner.mark_script_errors()
+                inner.enable_script_error_marks()
                 return inner
-        credentials = session.feature(Credentials)
+        credentials = session.feature_state(Credentials)
         try:
             link, login = await Link.connect_for_client(
                 self._machine.parts,
                 address,
                 None if credentials is None else (credentials.user, credentials.password),
-                self._contexts(),
+                self._tls_contexts(),
                 channel,
             )
         except UnknownUserError:
@@ -462,9 +471,9 @@ class Forwarder:
             link.close()
             raise
         if SCRIPT_ERROR_MARK_HELLO_FIELD.encode() in _encode_reply(replies[0]):
-            links.nodes_without_error_marks.discard(address)
+            links.nodes_without_script_marks.discard(address)
         else:
-            links.nodes_without_error_marks.add(address)
+            links.nodes_without_script_marks.add(address)
         return link
 
 
@@ -483,18 +492,18 @@ def _encode_reply(reply: Reply) -> bytes:
     return reply
 
 
-def _reply_of_exchange(exchange: ClusterRequest) -> bytes:
-    match exchange.step:
+def _reply_of_cluster_request(exchange: ClusterRequest) -> bytes:
+    match exchange.next_step:
         case Done(replies):
             return _encode_reply(replies[-1])
         case ConnectionLost():
-            return LOST_REPLY
+            return UNKNOWN_OUTCOME_MARKER
         case _:
             return _OWNER_NOT_RESPONDING_REPLY
 
 
 def _merge_replies(plan: RequestPlan, exchanges: Sequence[ClusterRequest]) -> bytes | RequestPlan:
     try:
-        return plan.merge([_reply_of_exchange(each) for each in exchanges])
+        return plan.merge_replies([_reply_of_cluster_request(each) for each in exchanges])
     except CommandError as failure:
         return failure.encoded()

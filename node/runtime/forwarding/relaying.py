@@ -3,8 +3,8 @@
 `Forwarder` opens the connections and handles all unusual cases. Once a client has a connection to
 the right node, its requests take this path:
 
-  1. `Relay.take` blocks the client. At the end of the pass, the request is sent together with
-     the requests that follow it in the pipeline.
+  1. `Relay.try_forward` blocks the client. At the end of the pass, the request is sent together
+     with the requests that follow it in the pipeline.
   2. The data plane reads the replies along with the requests of its clients.
   3. If a node rejects a request or becomes unreachable, `Forwarder` retries it.
 """
@@ -20,7 +20,7 @@ from attrs import define, field, frozen
 from ....slots.address import Address
 from ....slots.hashing import key_slot
 from ...client.channel import Reply
-from ...client.exchange import is_final_error
+from ...client.cluster_request import is_final_error
 from ...client.raw import encode_error
 from ...client.topology import Topology
 from ...dispatch import registry
@@ -45,27 +45,27 @@ _WRITE_FLAGS: Final = Flag.WRITE | Flag.MAY_REPLICATE
 _READ_BYTES: Final = 65_536
 #: Marks a request that the node may or may not have executed. The client is disconnected, just as
 #: if a standalone server had failed, because client libraries already handle that case.
-LOST_REPLY: Final = b"-LOST\r\n"
+UNKNOWN_OUTCOME_MARKER: Final = b"-LOST\r\n"
 
 
 @frozen
 class ForwardedRequest:
-    """A request to forward; `transaction` holds everything between MULTI and EXEC."""
+    """A request to forward; `transaction_plan` holds everything between MULTI and EXEC."""
 
     command: registry.Command
     args: Sequence[bytes]
     suppresses_reply: bool = False
-    transaction: RequestPlan | None = None
+    transaction_plan: RequestPlan | None = None
     has_watched_keys: bool = False
 
     @property
-    def is_repeatable(self) -> bool:
+    def is_idempotent(self) -> bool:
         """Whether the request can safely be executed twice."""
-        return self.transaction is None and not self.command.flags & _WRITE_FLAGS
+        return self.transaction_plan is None and not self.command.flags & _WRITE_FLAGS
 
 
 def _connection_state_of(session: Session) -> tuple[Credentials | None, int, int]:
-    return session.feature(Credentials), session.encoder.protocol, session.db.index
+    return session.feature_state(Credentials), session.encoder.protocol, session.db.index
 
 
 @define(eq=False)
@@ -73,39 +73,39 @@ class ForwardingLinks(ClientFeature):
     """The connections of one client to nodes."""
 
     #: The credentials, protocol version and database that the connections use.
-    login: tuple[Credentials | None, int, int] | None = None
-    open: dict[Address, Link | InProcessLink] = field(factory=dict)
+    session_state: tuple[Credentials | None, int, int] | None = None
+    link_by_address: dict[Address, Link | InProcessLink] = field(factory=dict)
     #: The connections on which the client is watching keys.
-    watching: dict[Address, Link | InProcessLink] = field(factory=dict)
+    links_with_watched_keys: dict[Address, Link | InProcessLink] = field(factory=dict)
     #: The nodes that don't mark the errors of scripts; see `script_errors.py`.
-    nodes_without_error_marks: set[Address] = field(factory=set)
+    nodes_without_script_marks: set[Address] = field(factory=set)
 
     def on_stop(self, session: Session) -> None:
         """Close the connections when the client disconnects or is reset."""
         self.close()
 
-    def match(self, session: Session) -> bool:
+    def matches_session_state(self, session: Session) -> bool:
         """Return whether the state of the connections matches the client's state."""
-        is_same = _connection_state_of(session) == self.login
-        return is_same and not (self.watching and not remote_watched_keys(session))
+        is_same = _connection_state_of(session) == self.session_state
+        return is_same and not (self.links_with_watched_keys and not remote_watched_keys(session))
 
     def reset_if_session_changed(self, session: Session) -> None:
         """Close all connections if their state no longer matches the client's."""
-        if not self.match(session):
+        if not self.matches_session_state(session):
             self.close()
-            self.login = _connection_state_of(session)
-            self.watching.clear()
+            self.session_state = _connection_state_of(session)
+            self.links_with_watched_keys.clear()
 
-    def drop(self, address: Address) -> None:
+    def close_link(self, address: Address) -> None:
         """Close one connection."""
-        link = self.open.pop(address, None)
+        link = self.link_by_address.pop(address, None)
         if link is not None:
             link.close()
 
     def close(self) -> None:
         """Close all connections."""
-        while self.open:
-            self.open.popitem()[1].close()
+        while self.link_by_address:
+            self.link_by_address.popitem()[1].close()
 
 
 @define(eq=False)
@@ -114,14 +114,14 @@ class RelayBatch:
 
     session: Session
     links: ForwardingLinks
-    calls: list[ForwardedRequest]
+    requests: list[ForwardedRequest]
     #: The slot and the node of each request.
     slots: list[int]
     addresses: list[Address]
     #: The encoded replies, with None for requests that are still unanswered.
     replies: list[bytes | None] = field(factory=list)
     #: The connection, descriptor and ticket for each node that hasn't replied yet.
-    pending: dict[Address, tuple[Link, int, int]] = field(factory=dict)
+    unanswered_nodes: dict[Address, tuple[Link, int, int]] = field(factory=dict)
     deadline_ms: int = 0
     is_finished: bool = False
     #: The scope of the task that retries, if there is one.
@@ -150,33 +150,33 @@ class Relay:
         self._reply_timeout_ms = reply_timeout_ms
         #: Caches whether each command is simple, by full name.
         self._is_simple_by_command: dict[str, bool] = {}
-        self._unsent: list[RelayBatch] = []
+        self._unsent_batches: list[RelayBatch] = []
         self._in_flight: set[RelayBatch] = set()
-        machine.ticks.append(self._drop_timed_out_links)
-        machine.gate.set_fast_forwarder(self.take)
+        machine.tick_callbacks.append(self._drop_timed_out_links)
+        machine.gate.set_fast_forwarder(self.try_forward)
 
-    def take(self, session: Session, command: registry.Command, args: list[bytes]) -> bool:
+    def try_forward(self, session: Session, command: registry.Command, args: list[bytes]) -> bool:
         """Take over a request. Return False if it isn't simple or needs a new connection."""
-        links = session.feature(ForwardingLinks)
+        links = session.feature_state(ForwardingLinks)
         if (
             links is None
-            or links.watching
+            or links.links_with_watched_keys
             or session.queue is not None
             or NoReply in session.features
             or self._topology.is_outdated
-            or not links.match(session)
+            or not links.matches_session_state(session)
         ):
             return False
         slot = self._slot_of_simple_request(command, args)
-        address = self._address_for(links, slot, args)
+        address = self._connected_slot_owner(links, slot, args)
         if slot is None or address is None:
             return False
         batch = RelayBatch(session, links, [ForwardedRequest(command, args)], [slot], [address])
-        wait = Wait("paused", None, lambda: b"", partial(self._release, batch))
+        wait = Wait("paused", None, lambda: b"", partial(self._clean_up_batch, batch))
         self._clients.park(session, wait)
-        if not self._unsent:
+        if not self._unsent_batches:
             self._plane.scheduler.call_soon(self._send_batches)
-        self._unsent.append(batch)
+        self._unsent_batches.append(batch)
         return True
 
     def _slot_of_simple_request(self, command: registry.Command, args: list[bytes]) -> int | None:
@@ -194,7 +194,7 @@ class Relay:
         slots = {key_slot(key) for key in command.key_finder(args)}
         return slots.pop() if len(slots) == 1 else None
 
-    def _address_for(
+    def _connected_slot_owner(
         self, links: ForwardingLinks, slot: int | None, args: list[bytes]
     ) -> Address | None:
         """Return the slot's owner, if it is another node to which the client is connected."""
@@ -202,40 +202,40 @@ class Relay:
             return None
         address = self._topology.owner(slot)
         if (
-            links.nodes_without_error_marks
-            and address in links.nodes_without_error_marks
+            links.nodes_without_script_marks
+            and address in links.nodes_without_script_marks
             and runs_script(args)
         ):
             return None  # Only `Forwarder` can find out where an error comes from.
-        link = links.open.get(address)
+        link = links.link_by_address.get(address)
         return address if isinstance(link, Link) and link.descriptor is not None else None
 
     # --- sending ---------------------------------------------------------------------------------
 
     def _send_batches(self) -> None:
         """Send the requests of this pass."""
-        unsent, self._unsent = self._unsent, []
+        unsent, self._unsent_batches = self._unsent_batches, []
         for batch in unsent:
             if not batch.is_finished:
                 with contain_client_bugs(batch.session):
-                    self._send_all(batch)
+                    self._send_batch(batch)
 
-    def _send_all(self, batch: RelayBatch) -> None:
+    def _send_batch(self, batch: RelayBatch) -> None:
         if batch.session.backlog:
             self._add_pipelined_requests(batch)
         batch.deadline_ms = self._clock.monotonic_ms + self._reply_timeout_ms()
-        batch.replies = [None] * len(batch.calls)
+        batch.replies = [None] * len(batch.requests)
         self._in_flight.add(batch)
         for address in dict.fromkeys(batch.addresses):
-            self._send(batch, address)
-        if not batch.pending:
+            self._send_batch_to_node(batch, address)
+        if not batch.unanswered_nodes:
             self._resume_or_retry(batch)
 
     def _add_pipelined_requests(self, batch: RelayBatch) -> None:
         """Add the next requests of a pipeline, as long as they are simple, too."""
         session, gate = batch.session, self._gate
         for args in session.backlog[: BATCH_REQUESTS_MAX - 1]:
-            command = gate.find(args[0]) if args else None
+            command = gate.find_command(args[0]) if args else None
             if (
                 command is None
                 or command.subcommands
@@ -243,7 +243,7 @@ class Relay:
             ):
                 break
             slot = self._slot_of_simple_request(command, args)
-            address = self._address_for(batch.links, slot, args)
+            address = self._connected_slot_owner(batch.links, slot, args)
             if slot is None or address is None:
                 break
             if gate.authorize is not None:
@@ -251,28 +251,28 @@ class Relay:
                     gate.rerun_checks((CheckStep.RIGHTS,), session, command, args)
                 except CommandError:
                     break
-            batch.calls.append(ForwardedRequest(command, args))
+            batch.requests.append(ForwardedRequest(command, args))
             batch.slots.append(slot)
             batch.addresses.append(address)
-        del session.backlog[: len(batch.calls) - 1]
+        del session.backlog[: len(batch.requests) - 1]
 
-    def _send(self, batch: RelayBatch, address: Address) -> None:
-        link = batch.links.open[address]
+    def _send_batch_to_node(self, batch: RelayBatch, address: Address) -> None:
+        link = batch.links.link_by_address[address]
         assert isinstance(link, Link)
         requests = [
             call.args
-            for call, other in zip(batch.calls, batch.addresses, strict=True)
+            for call, other in zip(batch.requests, batch.addresses, strict=True)
             if other == address
         ]
         try:
             descriptor, ticket, rest = link.send_nowait(requests)
         except OSError:
             # The node didn't receive the requests, so even writes can be retried.
-            batch.links.drop(address)
+            batch.links.close_link(address)
             return
         if rest:
-            self._tasks.start(batch.session, partial(link.send_rest, rest))
-        batch.pending[address] = link, descriptor, ticket
+            self._tasks.start(batch.session, partial(link.send_remaining, rest))
+        batch.unanswered_nodes[address] = link, descriptor, ticket
         self._plane.add_reader(descriptor, partial(self._on_readable, batch, address))
 
     # --- receiving -------------------------------------------------------------------------------
@@ -282,7 +282,7 @@ class Relay:
             self._receive(batch, address)
 
     def _receive(self, batch: RelayBatch, address: Address) -> None:
-        link, descriptor, ticket = batch.pending[address]
+        link, descriptor, ticket = batch.unanswered_nodes[address]
         try:
             data = sockets.read(descriptor, _READ_BYTES)
             if not data:
@@ -296,15 +296,15 @@ class Relay:
             if replies is None:
                 return
             self._plane.remove_reader(descriptor)
-            del batch.pending[address]
-            self._note(batch, address, replies)
-        if not batch.pending:
+            del batch.unanswered_nodes[address]
+            self._record_replies(batch, address, replies)
+        if not batch.unanswered_nodes:
             self._resume_or_retry(batch)
 
-    def _note(self, batch: RelayBatch, address: Address, replies: list[Reply]) -> None:
+    def _record_replies(self, batch: RelayBatch, address: Address, replies: list[Reply]) -> None:
         """Store a node's replies, except for errors that call for a retry."""
         done = set[int]()
-        for index in reversed(range(len(batch.calls))):
+        for index in reversed(range(len(batch.requests))):
             if batch.addresses[index] != address:
                 continue
             reply, slot = replies.pop(), batch.slots[index]
@@ -321,13 +321,13 @@ class Relay:
 
     def _on_node_lost(self, batch: RelayBatch, address: Address) -> None:
         """Handle a node that has closed the connection or isn't responding."""
-        _, descriptor, _ = batch.pending.pop(address)
+        _, descriptor, _ = batch.unanswered_nodes.pop(address)
         self._plane.remove_reader(descriptor)
-        batch.links.drop(address)
+        batch.links.close_link(address)
         self._topology.deprioritize(address)
-        for index, (call, other) in enumerate(zip(batch.calls, batch.addresses, strict=True)):
-            if other == address and not call.is_repeatable:
-                batch.replies[index] = LOST_REPLY
+        for index, (call, other) in enumerate(zip(batch.requests, batch.addresses, strict=True)):
+            if other == address and not call.is_idempotent:
+                batch.replies[index] = UNKNOWN_OUTCOME_MARKER
 
     def _resume_or_retry(self, batch: RelayBatch) -> None:
         """Resume the client, or retry the requests that have no reply."""
@@ -345,28 +345,28 @@ class Relay:
         now_ms = self._clock.monotonic_ms
         for batch in [each for each in self._in_flight if each.deadline_ms < now_ms]:
             with contain_client_bugs(batch.session):
-                for address in list(batch.pending):
+                for address in list(batch.unanswered_nodes):
                     self._on_node_lost(batch, address)
                 self._resume_or_retry(batch)
 
-    def _release(self, batch: RelayBatch) -> None:
+    def _clean_up_batch(self, batch: RelayBatch) -> None:
         """Clean up a batch when its client is unblocked."""
         batch.is_finished = True
         if batch.retry_scope is not None:
             batch.retry_scope.cancel()
         self._in_flight.discard(batch)
-        if batch.pending:
+        if batch.unanswered_nodes:
             # The connections can't be reused while replies are in flight.
-            for _, descriptor, _ in batch.pending.values():
+            for _, descriptor, _ in batch.unanswered_nodes.values():
                 self._plane.remove_reader(descriptor)
-            batch.pending.clear()
+            batch.unanswered_nodes.clear()
             batch.links.close()
 
 
 def resume_client(clients: Clients, session: Session, replies: Sequence[bytes | None]) -> None:
     """Unblock a client with these replies. Disconnect it at the first lost reply."""
     received = [reply for reply in replies if reply is not None]
-    if LOST_REPLY in received:
-        received = received[: received.index(LOST_REPLY)]
+    if UNKNOWN_OUTCOME_MARKER in received:
+        received = received[: received.index(UNKNOWN_OUTCOME_MARKER)]
         session.close(after_reply=True)
     clients.unpark(session, b"".join(map(strip_script_error_mark, received)))

@@ -51,7 +51,7 @@ CROSS_SLOT: Final = CommandError(
     b"them a common hash tag, as in {user:1}:name and {user:1}:age, or use 'clustrio proxy "
     b"--one-slot'",
 )
-_CROSS_SLOT_TRANSACTION: Final = CommandError(
+_CROSS_SLOT_TRANSACTION_ERROR: Final = CommandError(
     CROSS_SLOT.text + b", or send the commands without MULTI"
 )
 
@@ -71,7 +71,7 @@ class RequestPlan:
     """What to send, and how to combine the last reply of each part."""
 
     parts: Sequence[RequestPart]
-    merge: ReplyMerger
+    merge_replies: ReplyMerger
     #: The delay before the parts are sent.
     delay_ms: int = 0
 
@@ -87,7 +87,7 @@ def _parse_integer_replies(replies: list[bytes]) -> list[int]:
     return [int(reply[1:]) for reply in replies]
 
 
-def _one_succeeded(replies: list[bytes]) -> bytes:
+def _first_successful_reply(replies: list[bytes]) -> bytes:
     return next((reply for reply in replies if not reply.startswith(b"-")), replies[0])
 
 
@@ -109,14 +109,14 @@ def propagate_errors(merge: ReplyMerger) -> ReplyMerger:
     return merge_or_fail
 
 
-_NO_POLICY: Final = ""
-_MERGERS_BY_POLICY: Final[dict[str, ReplyMerger]] = {
+_NO_COMMAND_TIP_POLICY: Final = ""
+_MERGERS_BY_RESPONSE_POLICY: Final[dict[str, ReplyMerger]] = {
     "agg_sum": propagate_errors(lambda replies: integer(sum(_parse_integer_replies(replies)))),
     "agg_min": propagate_errors(lambda replies: integer(min(_parse_integer_replies(replies)))),
     "agg_logical_and": propagate_errors(_merge_logical_and),
     "all_succeeded": propagate_errors(_first_reply),
-    "one_succeeded": _one_succeeded,
-    _NO_POLICY: propagate_errors(_concatenate_arrays),
+    "one_succeeded": _first_successful_reply,
+    _NO_COMMAND_TIP_POLICY: propagate_errors(_concatenate_arrays),
 }
 
 
@@ -125,7 +125,7 @@ _MERGERS_BY_POLICY: Final[dict[str, ReplyMerger]] = {
 
 def _command_tip_policy(spec: CommandSpec, kind: str) -> str:
     found = [tip.partition(":")[2] for tip in spec.tips if tip.startswith(kind)]
-    return found[0] if found else _NO_POLICY
+    return found[0] if found else _NO_COMMAND_TIP_POLICY
 
 
 def applies_to_all_nodes(spec: CommandSpec) -> bool:
@@ -134,13 +134,13 @@ def applies_to_all_nodes(spec: CommandSpec) -> bool:
     INFO, CONFIG, SLOWLOG and similar commands only apply to the server that receives them.
     """
     return (
-        not spec.keys
+        not spec.key_specs
         and Flag.ADMIN not in spec.flags
         and spec.group not in ("connection", "cluster")
-        and _command_tip_policy(spec, "request_policy") != _NO_POLICY
+        and _command_tip_policy(spec, "request_policy") != _NO_COMMAND_TIP_POLICY
         and (
-            _command_tip_policy(spec, "response_policy") in _MERGERS_BY_POLICY
-            or spec.full_name in _SPECIAL_PLANNERS
+            _command_tip_policy(spec, "response_policy") in _MERGERS_BY_RESPONSE_POLICY
+            or spec.full_name in _PLANNER_BY_SPECIAL_COMMAND
         )
     )
 
@@ -153,7 +153,7 @@ def can_block(spec: CommandSpec) -> bool:
 # --- splitting requests --------------------------------------------------------------------------
 
 
-def needs_combining(command: Command, args: Args) -> bool:
+def needs_cross_slot_combining(command: Command, args: Args) -> bool:
     """Return whether a request must combine keys from several slots.
 
     Such a request may take several round trips, so it can't share a pipeline with others.
@@ -176,10 +176,10 @@ def split(
     """Split a request, or raise CommandError. `primaries` has one slot per primary, in order."""
     spec = command.spec
     if applies_to_all_nodes(spec):
-        special = _SPECIAL_PLANNERS.get(spec.full_name)
+        special = _PLANNER_BY_SPECIAL_COMMAND.get(spec.full_name)
         if special is not None:
             return special(args, primaries, rng)
-        merge = _MERGERS_BY_POLICY[_command_tip_policy(spec, "response_policy")]
+        merge = _MERGERS_BY_RESPONSE_POLICY[_command_tip_policy(spec, "response_policy")]
         return RequestPlan([RequestPart(slot, [args]) for slot in primaries], merge)
     keys = command.key_finder(args) if command.key_finder is not None else ()
     slots = {key_slot(key) for key in keys}
@@ -212,8 +212,8 @@ def _split_by_slot(command: Command, args: Args) -> RequestPlan:
         for slot, key_indexes in indexes_by_slot.items()
     ]
     policy = _command_tip_policy(command.spec, "response_policy")
-    if policy != _NO_POLICY:
-        return RequestPlan(parts, _MERGERS_BY_POLICY[policy])
+    if policy != _NO_COMMAND_TIP_POLICY:
+        return RequestPlan(parts, _MERGERS_BY_RESPONSE_POLICY[policy])
     order = [index for key_indexes in indexes_by_slot.values() for index in key_indexes]
 
     def in_order(replies: list[bytes]) -> bytes:
@@ -242,7 +242,7 @@ def split_transaction(
         keys += command.key_finder(args) if command.key_finder is not None else ()
     slots = {key_slot(key) for key in keys}
     if len(slots) > 1:
-        raise CROSS_SLOT if watched else _CROSS_SLOT_TRANSACTION
+        raise CROSS_SLOT if watched else _CROSS_SLOT_TRANSACTION_ERROR
     commands = [[b"MULTI"], *(args for _, args in requests), [b"EXEC"]]
     return RequestPlan([RequestPart(next(iter(slots), None), commands)], _first_reply)
 
@@ -278,7 +278,7 @@ def _plan_node_scan(
         cursor, keys = split_raw_elements(replies[0])
         found = [*earlier_keys, *split_raw_elements(keys)]
         own = int(cursor.split(b"\r\n")[1])
-        if next_node_slot and not own and len(found) < _SCAN_KEYS_MIN:
+        if next_node_slot and not own and len(found) < _SCAN_MIN_KEYS_PER_REPLY:
             return _plan_node_scan(args, 0, next_node_slot, primaries, found)
         after = own * SLOT_COUNT + slot if own else next_node_slot
         return array([bulk(b"%d" % after), array(found)])
@@ -289,8 +289,8 @@ def _plan_node_scan(
 
 #: With fewer keys than this, SCAN continues on the next node immediately, so that a small dataset
 #: takes a single request.
-_SCAN_KEYS_MIN: Final = 10
-_SPECIAL_PLANNERS: Final[
+_SCAN_MIN_KEYS_PER_REPLY: Final = 10
+_PLANNER_BY_SPECIAL_COMMAND: Final[
     dict[str, Callable[[Args, Sequence[int], RandomGenerator], RequestPlan]]
 ] = {
     "randomkey": _plan_randomkey,

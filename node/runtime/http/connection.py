@@ -2,7 +2,7 @@
 
 Requests are translated to commands in an ordinary session, so they pass the usual checks. Replies
 are translated to responses, which wait for the AOF as usual. Most requests are answered in the pass
-in which they arrive; the rest resume when `proceed` is called.
+in which they arrive; the rest resume when `run_backlog` is called.
 """
 
 from collections.abc import Callable, Generator, Mapping, Sequence
@@ -29,9 +29,9 @@ from ...http.responses import (
     are_successful_get_replies,
     build_get_response,
     error_response,
-    get_with_ttl_commands,
     health_response,
     http_error_from_reply,
+    value_and_ttl_commands,
 )
 from ...machine import Machine
 from ...replication.readiness import not_ready_reason
@@ -49,7 +49,7 @@ _LINGER_MS: Final = 1_000
 #: How much a client may send while an earlier request is being answered.
 _PIPELINED_BYTES_MAX: Final = 2 * requests.BODY_BYTES_MAX
 #: The same limit for unauthenticated clients, and the largest body accepted from them.
-_UNAUTHENTICATED_BYTES_MAX: Final = 16 * 1024
+_UNAUTHENTICATED_INPUT_MAX: Final = 16 * 1024
 #: Once the responses reach this size, they are sent before more requests are answered.
 _RESPONSE_BATCH_BYTES: Final = 64 * 1024
 _CONNECTION_ERRORS: Final = (
@@ -77,47 +77,49 @@ class HttpConnection:
     ) -> None:
         """If `refusal` is given, it answers the first request and ends the connection."""
         self._machine = machine
-        self._refusal = refusal
+        self._admission_error = refusal
         self._start_task = start_task
-        self._on_end = on_disconnect
+        self._on_disconnect = on_disconnect
         #: Returns the TLS contexts for connections to other nodes.
-        self._maybe_contexts = maybe_contexts
-        self._eviction = machine.parts[ClientEviction]
-        self._conversation = HttpRequestStream(requests.BODY_BYTES_MAX, _UNAUTHENTICATED_BYTES_MAX)
+        self._get_tls_contexts = maybe_contexts
+        self._client_eviction = machine.parts[ClientEviction]
+        self._request_stream = HttpRequestStream(
+            requests.BODY_BYTES_MAX, _UNAUTHENTICATED_INPUT_MAX
+        )
         #: Parses the replies of the local node.
-        self._reader = hiredis.Reader(notEnoughData=...)
+        self._reply_parser = hiredis.Reader(notEnoughData=...)
         #: The user of the session.
         self._credentials: Credentials | None = None
-        self._links = HttpNodeLinks(machine.parts, maybe_contexts)
+        self._node_links = HttpNodeLinks(machine.parts, maybe_contexts)
         #: The current or last request.
         self._request = Request("GET", "/")
         #: The most recently accepted headers, and the caller parsed from them.
-        self._headers: Mapping[str, str] = {}
-        self._caller = requests.ClientHeaders()
+        self._last_accepted_headers: Mapping[str, str] = {}
+        self._client_headers = requests.ClientHeaders()
         #: The generator for a request that has to wait. It yields until the node sends more data.
-        self._pending_response: ResponseGenerator | None = None
+        self._suspended_response_generator: ResponseGenerator | None = None
         #: Whether the last response has been written.
         self._has_sent_final_response = False
         #: When the current request or idle period started, and when data last arrived.
-        self._state_started_ms = self._last_received_ms = machine.clock.monotonic_ms
+        self._request_or_idle_start_ms = self._last_received_ms = machine.clock.monotonic_ms
         #: How much had been sent to the client at the last check of the timeouts.
-        self._sent_bytes = 0
+        self._sent_bytes_at_last_check = 0
         #: The size of all responses before the client authenticated, including unsent ones.
         self._unauthenticated_response_bytes = 0
 
     @property
     def is_waiting_for_node(self) -> bool:
         """Whether the client is waiting for the node, rather than the other way around."""
-        return self._pending_response is not None
+        return self._suspended_response_generator is not None
 
     @property
-    def state_started_ms(self) -> int:
+    def request_or_idle_start_ms(self) -> int:
         """When the current request or idle period started."""
-        return self._state_started_ms
+        return self._request_or_idle_start_ms
 
     # --- for the data plane ------------------------------------------------------------------
 
-    def receive(self, session: Session, data: bytes) -> bytes:
+    def process_input(self, session: Session, data: bytes) -> bytes:
         """Answer the requests in the received bytes."""
         with contain_client_bugs(session):
             return self._receive(session, data)
@@ -125,71 +127,73 @@ class HttpConnection:
 
     def _receive(self, session: Session, data: bytes) -> bytes:
         self._last_received_ms = self._machine.clock.monotonic_ms
-        session.shortcut = None
+        session.non_resp_read_fast_path = None
         if self._has_sent_final_response:
             # Discard the data. Closing while the client is still sending could make it lose the
             # response.
             return b""
-        conversation = self._conversation
+        conversation = self._request_stream
         conversation.receive(data)
         response = b""
-        if self._pending_response is None and not session.output_bytes:
+        if self._suspended_response_generator is None and not session.output_bytes:
             response = self._handle_requests(session)
             self._enable_get_fast_path(session)
         elif conversation.unparsed_bytes > (
-            _PIPELINED_BYTES_MAX if session.authenticated else _UNAUTHENTICATED_BYTES_MAX
+            _PIPELINED_BYTES_MAX if session.authenticated else _UNAUTHENTICATED_INPUT_MAX
         ):
             session.close(after_reply=False)
         else:
-            session.stream.set_non_resp_pending_bytes(conversation.pending_bytes)
+            session.stream.set_non_resp_pending_bytes(conversation.incomplete_request_bytes)
         if session.stream.pending_bytes:
-            self._eviction.note(len(data))
+            self._client_eviction.record_buffer_growth(len(data))
         return response
 
-    def resume(self, session: Session, reply: bytes, data: bytes) -> bytes:
+    def process_remaining_input(self, session: Session, reply: bytes, data: bytes) -> bytes:
         """Return the reply unchanged, since the core only passes on data that it has read."""
         return reply
 
-    def proceed(self, session: Session) -> bytes:
+    def run_backlog(self, session: Session) -> bytes:
         """Continue when a request no longer has to wait, or the client has read its responses."""
-        data = self._machine.proceed(session)
+        data = self._machine.run_backlog(session)
         with contain_client_bugs(session):
-            return self._proceed(session, data)
+            return self._continue_after_wait(session, data)
         return b""
 
-    def _proceed(self, session: Session, data: bytes) -> bytes:
+    def _continue_after_wait(self, session: Session, data: bytes) -> bytes:
         if self._has_sent_final_response:
             return b""
-        if self._pending_response is None:
+        if self._suspended_response_generator is None:
             return b"" if session.output_bytes else self._handle_requests(session)
-        if self._machine.clock.monotonic_ms - self._state_started_ms > _RESPONSE_TIMEOUT_MS:
-            return self._refuse(http_error_from_reply("TRYAGAIN the node is not responding"))
-        response = self._resume_request(session, self._pending_response, data)
+        if self._machine.clock.monotonic_ms - self._request_or_idle_start_ms > _RESPONSE_TIMEOUT_MS:
+            return self._final_error_response(
+                http_error_from_reply("TRYAGAIN the node is not responding")
+            )
+        response = self._resume_request(session, self._suspended_response_generator, data)
         return response + self._handle_requests(session) if response else b""
 
-    def disconnect(self, session: Session) -> None:
+    def disconnect_client(self, session: Session) -> None:
         """Release all resources and break reference cycles, since no garbage collector will."""
-        self._machine.disconnect(session)
-        self._on_end(session)
-        self._conversation.close()
-        self._links.close()
-        if self._pending_response is not None:
-            self._pending_response.close()
+        self._machine.disconnect_client(session)
+        self._on_disconnect(session)
+        self._request_stream.close()
+        self._node_links.close()
+        if self._suspended_response_generator is not None:
+            self._suspended_response_generator.close()
 
     def enforce_timeouts(self, session: Session) -> None:
         """Enforce the timeouts. Called once a second."""
         now_ms = self._machine.clock.monotonic_ms
         if (
             session.output_bytes
-            and session.sent_bytes > self._sent_bytes
+            and session.sent_bytes > self._sent_bytes_at_last_check
             and not self.is_waiting_for_node
         ):
-            self._state_started_ms = now_ms  # The client is still reading a large response.
-        self._sent_bytes = session.sent_bytes
-        elapsed_ms = now_ms - self._state_started_ms
-        if self._pending_response is not None:
+            self._request_or_idle_start_ms = now_ms  # The client is still reading a large response.
+        self._sent_bytes_at_last_check = session.sent_bytes
+        elapsed_ms = now_ms - self._request_or_idle_start_ms
+        if self._suspended_response_generator is not None:
             if elapsed_ms > _RESPONSE_TIMEOUT_MS:
-                session.wake()
+                session.notify_runtime()
         elif elapsed_ms > _CLIENT_TIMEOUT_MS or (
             self._has_sent_final_response
             and now_ms - self._last_received_ms > _LINGER_MS
@@ -205,43 +209,43 @@ class HttpConnection:
             session.stream.set_non_resp_pending_bytes(0)
         responses: list[bytes] = []
         response_bytes = 0
-        while self._pending_response is None and not self._has_sent_final_response:
+        while self._suspended_response_generator is None and not self._has_sent_final_response:
             if response_bytes > _RESPONSE_BATCH_BYTES:
-                session.wake()
+                session.notify_runtime()
                 break
             try:
                 request = self._next_request(session)
             except HttpError as refusal:
-                responses.append(self._refuse(refusal))
+                responses.append(self._final_error_response(refusal))
                 break
             if request is None:
-                responses.append(self._conversation.interim_response())
+                responses.append(self._request_stream.interim_response())
                 break
-            self._state_started_ms = self._last_received_ms
+            self._request_or_idle_start_ms = self._last_received_ms
             response = self._answer(session, request)
             responses.append(response)
             response_bytes += len(response)
-        if self._conversation.pending_bytes:
-            session.stream.set_non_resp_pending_bytes(self._conversation.pending_bytes)
+        if self._request_stream.incomplete_request_bytes:
+            session.stream.set_non_resp_pending_bytes(self._request_stream.incomplete_request_bytes)
         return b"".join(responses)
 
     def _next_request(self, session: Session) -> Request | None:
         """Return the next complete request, if any. Raise HttpError on a fatal error."""
-        conversation = self._conversation
+        conversation = self._request_stream
         while (request := conversation.next_request()) is None:
             headers = conversation.unchecked_headers
             if headers is None:
                 return None
             self._check_credentials(session, headers)
-            conversation.admit()
+            conversation.allow_large_body()
         return request
 
     def _check_credentials(self, session: Session, headers: Mapping[str, str]) -> None:
         """Check the sender's credentials before accepting a large body."""
-        if self._refusal is not None:
-            raise self._refusal
+        if self._admission_error is not None:
+            raise self._admission_error
         caller, accounts = requests.parse_client_headers_untrusted(headers), self._machine.accounts
-        if not caller.has_local_host_header and self._is_local_only():
+        if not caller.has_local_host_header and self._is_in_protected_mode():
             raise requests.non_local_host_error()
         if caller.credentials is None:
             if not accounts.allows_passwordless_login:
@@ -255,39 +259,43 @@ class HttpConnection:
     def _answer(self, session: Session, request: Request) -> bytes:
         """Return the response to a request, or b"" if the request has to wait."""
         # An idle client must not keep its last value in memory.
-        is_long = len(request.body) > _UNAUTHENTICATED_BYTES_MAX
+        is_long = len(request.body) > _UNAUTHENTICATED_INPUT_MAX
         self._request = evolve(request, body=b"") if is_long else request
         # Make redirects contain the ports that the links to other nodes use.
         session.uses_tls = self._machine.config.tls_cluster
         try:
-            if request.headers is not self._headers:
-                self._caller = requests.parse_client_headers_untrusted(request.headers)
-                self._headers = request.headers
-            caller = self._caller
-            if not caller.has_local_host_header and self._is_local_only():
+            if request.headers is not self._last_accepted_headers:
+                self._client_headers = requests.parse_client_headers_untrusted(request.headers)
+                self._last_accepted_headers = request.headers
+            caller = self._client_headers
+            if not caller.has_local_host_header and self._is_in_protected_mode():
                 raise requests.non_local_host_error()
             operation = requests.parse_request_untrusted(request, caller)
         except HttpError as refusal:
-            return self._respond(session, error_response(refusal))
-        if self._refusal is not None and not (
+            return self._encode_and_count_response(session, error_response(refusal))
+        if self._admission_error is not None and not (
             # Answer health checks anyway, or having too many clients would get the node restarted.
-            isinstance(operation, requests.Health) and self._refusal.status == 503
+            isinstance(operation, requests.HealthRequest) and self._admission_error.status == 503
         ):
-            return self._refuse(self._refusal)
-        if isinstance(operation, requests.Health):
-            return self._respond(session, health_response(self._maybe_health_problem(operation)))
+            return self._final_error_response(self._admission_error)
+        if isinstance(operation, requests.HealthRequest):
+            return self._encode_and_count_response(
+                session, health_response(self._maybe_health_problem(operation))
+            )
         replies = None
         if isinstance(operation, requests.Get) and caller.credentials == self._credentials:
             # Fast path: the key is local, and the node replies immediately.
-            replies = self._run(session, get_with_ttl_commands(operation.key))
+            replies = self._run_local_commands(session, value_and_ttl_commands(operation.key))
             if are_successful_get_replies(replies):
-                return self._respond(session, build_get_response(operation, *replies))
-        pending_response = self._pending_response = self._execute(
+                return self._encode_and_count_response(
+                    session, build_get_response(operation, *replies)
+                )
+        pending_response = self._suspended_response_generator = self._execute_operation(
             session, operation, caller.credentials, replies
         )
         return self._resume_request(session, pending_response, None)
 
-    def _maybe_health_problem(self, health_check: requests.Health) -> str | None:
+    def _maybe_health_problem(self, health_check: requests.HealthRequest) -> str | None:
         machine, cluster = self._machine, self._machine.cluster
         replication = machine.replication
         if health_check.path == "/live":
@@ -302,7 +310,7 @@ class HttpConnection:
             is_loading=machine.loading.is_active,
             has_disk_error=machine.persistence.rejects_writes,
             is_cluster_down=cluster is not None
-            and (not cluster.view.is_healthy or cluster.shard.has_disputed_slots),
+            and (not cluster.routing_state.is_healthy or cluster.durable_shard.has_disputed_slots),
             is_stale=replication.primary is not None
             and not replication.is_link_up
             and not machine.config.replica_serve_stale_data,
@@ -310,31 +318,35 @@ class HttpConnection:
 
     def _enable_get_fast_path(self, session: Session) -> None:
         """Let the core answer requests that differ from the last one only in the key."""
-        ending = self._conversation.last_request_suffix
+        ending = self._request_stream.last_head_after_target
         if (
             ending is not None
-            and self._pending_response is None
+            and self._suspended_response_generator is None
             and not self._has_sent_final_response
             and self._request.method == "GET"
-            and self._request.headers is self._headers
-            and self._caller.credentials == self._credentials
+            and self._request.headers is self._last_accepted_headers
+            and self._client_headers.credentials == self._credentials
         ):
-            session.shortcut = requests.GET_REQUEST_PREFIX, ending, self._respond_on_fast_path
+            session.non_resp_read_fast_path = (
+                requests.GET_REQUEST_PREFIX,
+                ending,
+                self._respond_on_fast_path,
+            )
 
     def _respond_on_fast_path(self, data: bytes) -> bytes | None:
-        """Build a response from the replies to `get_with_ttl_commands`.
+        """Build a response from the replies to `value_and_ttl_commands`.
 
         Return None to use the slow path.
         """
-        self._state_started_ms = self._last_received_ms = self._machine.clock.monotonic_ms
-        replies, caller = self._read(data), self._caller
+        self._request_or_idle_start_ms = self._last_received_ms = self._machine.clock.monotonic_ms
+        replies, caller = self._parse_replies(data), self._client_headers
         if are_successful_get_replies(replies) and (
-            caller.has_local_host_header or not self._is_local_only()
+            caller.has_local_host_header or not self._is_in_protected_mode()
         ):
             return self._encode_response(build_get_response(caller, *replies), self._request)
         return None
 
-    def _is_local_only(self) -> bool:
+    def _is_in_protected_mode(self) -> bool:
         return (
             self._machine.config.protected_mode and self._machine.accounts.allows_passwordless_login
         )
@@ -346,11 +358,11 @@ class HttpConnection:
         try:
             pending_response.send(data)  # type: ignore[arg-type]
         except StopIteration as end:
-            self._pending_response = None
-            return self._respond(session, end.value)
+            self._suspended_response_generator = None
+            return self._encode_and_count_response(session, end.value)
         return b""
 
-    def _respond(self, session: Session, response: Response) -> bytes:
+    def _encode_and_count_response(self, session: Session, response: Response) -> bytes:
         data = self._encode_response(response, self._request)
         if session.awaits_login:
             self._unauthenticated_response_bytes += len(data)
@@ -367,19 +379,19 @@ class HttpConnection:
     def _encode_response(self, response: Response, request: Request | None = None) -> bytes:
         return encode_response(response, self._machine.clock.now_ms // 1000, request)
 
-    def _refuse(self, refusal: HttpError) -> bytes:
+    def _final_error_response(self, refusal: HttpError) -> bytes:
         """Return an error response, and accept no further requests on this connection."""
-        if self._pending_response is not None:
-            self._pending_response.close()
-            self._pending_response = None
+        if self._suspended_response_generator is not None:
+            self._suspended_response_generator.close()
+            self._suspended_response_generator = None
         self._has_sent_final_response = True
-        self._state_started_ms = self._machine.clock.monotonic_ms
+        self._request_or_idle_start_ms = self._machine.clock.monotonic_ms
         return self._encode_response(error_response(refusal))
 
-    def _execute(
+    def _execute_operation(
         self,
         session: Session,
-        operation: requests.NodeOperation,
+        operation: requests.CommandBackedOperation,
         credentials: Credentials | None,
         replies: list[Reply] | None,
     ) -> ResponseGenerator:
@@ -392,12 +404,12 @@ class HttpConnection:
                 commands, address = message.commands, message.target.address
                 if address is None:
                     if replies is None:
-                        replies = self._run(session, commands)
+                        replies = self._run_local_commands(session, commands)
                     while len(replies) < len(commands):
-                        replies += self._read((yield))
+                        replies += self._parse_replies((yield))
                 else:
                     replies = yield from self._run_remote_commands(session, address, commands)
-                dispatch.answered(message, replies)
+                dispatch.on_batch_replies(message, replies)
                 replies = None
             return dispatch.response()
         except HttpError as refusal:
@@ -405,30 +417,30 @@ class HttpConnection:
 
     # --- commands ----------------------------------------------------------------------------
 
-    def _run(self, session: Session, commands: Sequence[Command]) -> list[Reply]:
+    def _run_local_commands(self, session: Session, commands: Sequence[Command]) -> list[Reply]:
         """Run commands on the local node, and return the replies that are already available."""
         data = encode(*commands)
         with FATAL_ON_ERROR:
-            data = self._machine.receive(session, data)
-        return self._read(data)
+            data = self._machine.process_input(session, data)
+        return self._parse_replies(data)
 
-    def _read(self, data: bytes) -> list[Reply]:
-        self._reader.feed(data)
-        return list(iter(self._reader.gets, ...))
+    def _parse_replies(self, data: bytes) -> list[Reply]:
+        self._reply_parser.feed(data)
+        return list(iter(self._reply_parser.gets, ...))
 
     def _log_in(
         self, session: Session, credentials: Credentials | None
     ) -> Generator[None, bytes, None]:
         """Change the user of the session; raises HttpError."""
-        self._links.close()
-        self._links, self._credentials = (
-            HttpNodeLinks(self._machine.parts, self._maybe_contexts),
+        self._node_links.close()
+        self._node_links, self._credentials = (
+            HttpNodeLinks(self._machine.parts, self._get_tls_contexts),
             None,
         )
         for command in [("RESET",), *([("AUTH", *credentials)] if credentials else ())]:
-            replies = self._run(session, [command])
+            replies = self._run_local_commands(session, [command])
             while not replies:
-                replies = self._read((yield))
+                replies = self._parse_replies((yield))
             if isinstance(replies[0], hiredis.ReplyError):
                 raise http_error_from_reply(str(replies[0]))
         self._credentials = credentials
@@ -455,21 +467,21 @@ class HttpConnection:
         """Query another node in a task, and append the replies or the error to `outcomes`."""
         try:
             with trio.fail_after(_RESPONSE_TIMEOUT_MS / 1000):
-                outcomes.append(await self._links.call(address, self._credentials, commands))
+                outcomes.append(await self._node_links.call(address, self._credentials, commands))
         except HttpError as refusal:
             outcomes.append(refusal)
         except (hiredis.ProtocolError, *_CONNECTION_ERRORS):
             text = "TRYAGAIN the node that owns the key is not responding"
             outcomes.append(http_error_from_reply(text))
-        session.wake()
+        session.notify_runtime()
 
 
 class HttpNodeLinks:
     """The connections to other nodes for one HTTP client, logged in as the same user."""
 
     def __init__(self, parts: NodeParts, maybe_contexts: Callable[[], TlsContexts | None]) -> None:
-        self._parts = parts
-        self._maybe_contexts = maybe_contexts
+        self._node_components = parts
+        self._get_tls_contexts = maybe_contexts
         self._links: dict[Address, Link] = {}
         self._is_closed = False
 
@@ -483,10 +495,10 @@ class HttpNodeLinks:
             link = None
         login: Command = ()
         if link is None:
-            contexts = self._maybe_contexts()
+            contexts = self._get_tls_contexts()
             try:
                 link, login = await Link.connect_for_client(
-                    self._parts, address, credentials, contexts
+                    self._node_components, address, credentials, contexts
                 )
             except UnknownUserError:
                 raise http_error_from_reply(WRONG_PASSWORD.text.decode()) from None

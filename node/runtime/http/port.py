@@ -42,12 +42,12 @@ class HttpPort:
     ) -> None:
         self._plane = plane
         self._log = log
-        self._admit = admit
+        self._admission_check = admit
         self._tls = tls
-        self._handshakes = tls.add_handshake_queue(lambda: _HANDSHAKES_MAX)
+        self._tls_handshake_queue = tls.add_handshake_queue(lambda: _HANDSHAKES_MAX)
         self._listeners: list[sockets.Socket] = []
         self._connections: dict[Session, HttpConnection] = {}
-        self._tasks = ClientTasks(plane.flush_awake)
+        self._tasks = ClientTasks(plane.flush_woken_clients)
 
     def open(self) -> None:
         """Bind the port; raises CannotListenError."""
@@ -58,7 +58,7 @@ class HttpPort:
         """Serve until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._tasks.run)
-            nursery.start_soon(self._handshakes.run)
+            nursery.start_soon(self._tls_handshake_queue.run)
             for listener in self._listeners:
                 self._plane.listen(listener, _admit_all, self._accept, self._accept_capacity)
             self._log.notice("Ready to accept connections http")
@@ -67,7 +67,7 @@ class HttpPort:
                     await trio.sleep(_TIMEOUT_CHECK_INTERVAL_S)
                     for session, connection in list(self._connections.items()):
                         connection.enforce_timeouts(session)
-                    self._plane.flush_awake()
+                    self._plane.flush_woken_clients()
             finally:
                 for listener in self._listeners:
                     self._plane.stop_listening(listener)
@@ -75,9 +75,9 @@ class HttpPort:
 
     def _accept(self, client: sockets.Socket) -> None:
         if self._plane.machine.config.tls_http:
-            self._tls.begin(self._handshakes, client, self._add)
+            self._tls.start_offset(self._tls_handshake_queue, client, self._add_connection)
         else:
-            self._add(client)
+            self._add_connection(client)
 
     def _connections_past_grace(self) -> list[tuple[Session, HttpConnection]]:
         """Return all connections except new ones that haven't had time to authenticate."""
@@ -87,7 +87,7 @@ class HttpPort:
             for session, connection in self._connections.items()
             if session.sent_bytes
             or not session.awaits_login
-            or connection.state_started_ms < recent_ms
+            or connection.request_or_idle_start_ms < recent_ms
         ]
 
     def _accept_capacity(self) -> int:
@@ -95,7 +95,7 @@ class HttpPort:
         new_count = len(self._connections) - len(self._connections_past_grace())
         return min(_ACCEPT_BATCH_SIZE, HTTP_CONNECTIONS_MAX - new_count)
 
-    def _make_room(self) -> bool:
+    def _close_idlest_if_full(self) -> bool:
         """Close the longest-idle connections if there are too many.
 
         Return False if the maximum number of connections are waiting for the node. In that case,
@@ -108,15 +108,15 @@ class HttpPort:
         excess = len(established) + 1 - limit
         if excess > 0:
             # Close unauthenticated clients first.
-            idle.sort(key=lambda each: (each[0].authenticated, each[1].state_started_ms))
+            idle.sort(key=lambda each: (each[0].authenticated, each[1].request_or_idle_start_ms))
             for session, _ in idle[:excess]:
-                self._plane.close(session.transport)
+                self._plane.close_connection(session.transport)
         return not is_full
 
-    def _add(self, client: sockets.Socket) -> None:
+    def _add_connection(self, client: sockets.Socket) -> None:
         plane = self._plane
-        text = self._admit(client)
-        if not self._make_room():
+        text = self._admission_check(client)
+        if not self._close_idlest_if_full():
             text = "BUSY there are too many HTTP requests"
         refusal = None if text is None else http_error_from_reply(text.strip().removeprefix("-"))
         connection = HttpConnection(
@@ -126,10 +126,10 @@ class HttpPort:
             maybe_contexts=self._tls.maybe_bus_contexts,
             on_disconnect=self._connections.pop,
         )
-        session = plane.add(client, connection)
+        session = plane.add_client(client, connection)
         self._connections[session] = connection
         if isinstance(client, TlsSocket):
-            plane.machine.parts[PendingLogins].http.add_tls_client(session)
-            if client.has_early_data:
+            plane.machine.parts[PendingLogins].http_port_logins.add_tls_client(session)
+            if client.has_data_after_handshake:
                 # The kernel's buffer is already empty, so the poller would not report this input.
-                plane.serve([(session.descriptor, READABLE)])
+                plane.run_one_pass([(session.descriptor, READABLE)])

@@ -48,41 +48,41 @@ class AofFiles:
         self.buffer = AofBuffer(machine.clock)
         self.manifest = Manifest(machine.config.appendfilename)
         #: The descriptor of the current incremental file, if any.
-        self.descriptor: int | None = None
+        self.incremental_file_descriptor: int | None = None
         #: Old increments that must be synced before they are closed.
-        self.retired_descriptors: list[int] = []
+        self.old_descriptors_to_sync: list[int] = []
         #: The directory to sync, until the manifest that lists the current increment is on disk.
         self.unsynced_directory: str | None = None
         #: Data taken from the buffer that couldn't be written, and its size.
-        self._unwritten: list[bytes] = []
+        self._unwritten_chunks: list[bytes] = []
         self._unwritten_bytes = 0
-        self._increment_bytes = 0
+        self._incremental_file_bytes = 0
         self._is_synced = True
         self._last_sync_s = clocks.monotonic()
-        self._postponement = AofWritePostponer(self._state, machine.log)
-        self._error_logged_s = -math.inf
+        self._write_postponer = AofWritePostponer(self._state, machine.log)
+        self._last_error_logged_s = -math.inf
         #: The offsets of the AOF and of the replication stream after the last complete write.
-        self.written_offsets = (0, 0)
+        self.written_aof_and_repl_offsets = (0, 0)
         #: The last stream position in the current file. See `aof_positions.py`.
-        self.written_position: StreamPosition | None = None
-        self.synced_position: StreamPosition | None = None
+        self.written_stream_position: StreamPosition | None = None
+        self.synced_stream_position: StreamPosition | None = None
         #: Whether `AofSyncer` should start a background fsync.
         self.is_fsync_requested = False
         #: Whether `appendfsync always` also uses background fsyncs, with replies held until they
         #: finish. Writes are buffered during such an fsync, and the next one covers them all.
-        self.holds_replies = False
+        self.holds_replies_until_fsync = False
         self.is_syncing = False
-        machine.config.on_change("aof-disable-auto-gc", self._on_auto_gc)
+        machine.config.on_change("aof-disable-auto-gc", self._on_auto_gc_config_change)
 
     # --- paths and the manifest -------------------------------------------------------------------
 
-    def path(self, name: str) -> str:
+    def path_in_aof_directory(self, name: str) -> str:
         return os.path.join(self._machine.config.appenddirname, name)
 
     @property
     def temporary_increment_path(self) -> str:
         """The file for commands after the AOF is enabled and before the first rewrite ends."""
-        return self.path(f"temp-{self.manifest.stem}.incr")
+        return self.path_in_aof_directory(f"temp-{self.manifest.appendfilename}.incr")
 
     def acquire_lock(self) -> None:
         """Lock the AOF before using it. Raises BlockingIOError if another server has locked it.
@@ -92,7 +92,7 @@ class AofFiles:
         config = self._machine.config
         with contextlib.suppress(OSError):  # The code that uses the directory reports the error.
             self.disk.make_directory(config.appenddirname)
-        path = files.absolute_path(self.path(config.appendfilename))
+        path = files.absolute_path(self.path_in_aof_directory(config.appendfilename))
         if not self.lock.acquire(path):
             text = f"The append-only file {path} is already used by another server."
             raise BlockingIOError(errno.EAGAIN, f"{text} {SEPARATE_DIRECTORIES_HINT}")
@@ -101,11 +101,11 @@ class AofFiles:
         """Read the manifest, or convert an old single file. Raises ManifestError, OSError."""
         stem = self._machine.config.appendfilename
         try:
-            data = files.read_bytes(self.path(f"{stem}.manifest"))
-            self.manifest = decode_manifest_untrusted(stem, data, files.is_file_name)
+            data = files.read_bytes(self.path_in_aof_directory(f"{stem}.manifest"))
+            self.manifest = decode_manifest_untrusted(stem, data, files.is_valid_file_name)
         except FileNotFoundError:
             self.manifest = Manifest(stem)
-        is_moved = files.exists(self.path(stem))
+        is_moved = files.exists(self.path_in_aof_directory(stem))
         if self.manifest.is_empty:
             if is_moved or files.exists(stem):
                 self._adopt_legacy_aof(is_moved)
@@ -116,13 +116,13 @@ class AofFiles:
 
     def _adopt_legacy_aof(self, is_moved: bool) -> None:
         """Adopt a single-file AOF from before Redis 7 as the base."""
-        stem, directory = self.manifest.stem, self._machine.config.appenddirname
+        stem, directory = self.manifest.appendfilename, self._machine.config.appenddirname
         self.disk.make_directory(directory)
         adopted = self.manifest.copy()
         adopted.adopt_legacy_file()
         self.save_manifest(adopted)
         if not is_moved:
-            self.disk.rename(stem, self.path(stem))
+            self.disk.rename(stem, self.path_in_aof_directory(stem))
             self.disk.sync_directory(directory)
         self._machine.log.notice(
             f"Successfully migrated an old-style AOF configuration ({stem}) into the AOF directory "
@@ -131,8 +131,8 @@ class AofFiles:
 
     def save_manifest(self, manifest: Manifest, *, has_new_files: bool = True) -> None:
         """Save a manifest and switch to it. On OSError, the old manifest stays in use."""
-        path = self.path(manifest.file_name)
-        temporary = self.path(f"temp-{manifest.file_name}")
+        path = self.path_in_aof_directory(manifest.file_name)
+        temporary = self.path_in_aof_directory(f"temp-{manifest.file_name}")
         disk, directory = self.disk, self._machine.config.appenddirname
         descriptor = disk.create(temporary)
         try:
@@ -176,18 +176,18 @@ class AofFiles:
         if manifest.is_empty:
             name = manifest.add_base_file(config.aof_use_rdb_preamble, node_id_of(self._machine))
             log.notice(f"Creating AOF base file {name} on server start")
-            self._write_base(self.path(name))
+            self._write_base(self.path_in_aof_directory(name))
             is_changed = True
-        if not manifest.increments:
+        if not manifest.incremental_files:
             name = manifest.add_incremental_file()
             log.notice(f"Creating AOF incr file {name} on server start")
             is_changed = True
-        path = self.path(manifest.increments[-1].name)
+        path = self.path_in_aof_directory(manifest.incremental_files[-1].name)
         descriptor = self.disk.open(path, _APPEND_FLAGS)
         if is_changed:
             self._save_manifest_or_close(manifest, descriptor)
         self._switch_to_file(descriptor)
-        if self._increment_bytes:
+        if self._incremental_file_bytes:
             # The previous process may have been killed before it synced its last writes.
             self.disk.sync(descriptor)
         self._update_total_size()
@@ -204,28 +204,30 @@ class AofFiles:
         write_file(self.disk, path, chunks, incremental_fsync=True)
 
     def _switch_to_file(self, descriptor: int) -> None:
-        self.retire_increment()
-        self.descriptor = descriptor
-        self._increment_bytes = files.open_file_size(descriptor)
+        self.retire_incremental_file()
+        self.incremental_file_descriptor = descriptor
+        self._incremental_file_bytes = files.open_file_size(descriptor)
         self._last_sync_s = clocks.monotonic()
-        self.written_position = self.synced_position = None
+        self.written_stream_position = self.synced_stream_position = None
         self.buffer.start_file()
-        self.buffer.has_timestamps = self._machine.config.aof_timestamp_enabled
+        self.buffer.writes_timestamps = self._machine.config.aof_timestamp_enabled
 
-    def retire_increment(self) -> None:
+    def retire_incremental_file(self) -> None:
         """Stop writing to the current increment; the runtime syncs and closes it."""
-        if self.descriptor is not None:
-            self.retired_descriptors.append(self.descriptor)
-            self.descriptor = None
+        if self.incremental_file_descriptor is not None:
+            self.old_descriptors_to_sync.append(self.incremental_file_descriptor)
+            self.incremental_file_descriptor = None
             self.is_fsync_requested = True
         self._is_synced = True
 
     def _update_total_size(self) -> None:
         """Recompute the total size of the files in the manifest."""
         entries = self.manifest.files()
-        self._state.aof_bytes = sum(file_size_or_zero(self.path(each.name)) for each in entries)
+        self._state.aof_bytes = sum(
+            file_size_or_zero(self.path_in_aof_directory(each.name)) for each in entries
+        )
 
-    def plan_increment(self) -> NewIncrementalAof | None:
+    def plan_new_incremental_file(self) -> NewIncrementalAof | None:
         """Plan the increment for commands that arrive during a rewrite. May raise OSError.
 
         Return None if there is nothing to prepare, because no manifest lists the file yet.
@@ -239,8 +241,10 @@ class AofFiles:
             log.notice(f"Creating AOF incr file {os.path.basename(path)} on background rewrite")
             self._switch_to_file(self.disk.open(path, _APPEND_FLAGS | os.O_TRUNC))
             return None
-        assert self.descriptor is not None
-        increment = NewIncrementalAof(self.disk, directory, self.manifest, self.descriptor)
+        assert self.incremental_file_descriptor is not None
+        increment = NewIncrementalAof(
+            self.disk, directory, self.manifest, self.incremental_file_descriptor
+        )
         log.notice(f"Creating AOF incr file {increment.name} on background rewrite")
         return increment
 
@@ -259,11 +263,11 @@ class AofFiles:
         disk, log = self.disk, self._machine.log
         disk.make_directory(self._machine.config.appenddirname)
         manifest = self.manifest.copy()
-        base = self.path(
+        base = self.path_in_aof_directory(
             manifest.add_base_file(is_snapshot=True, node_id=node_id_of(self._machine))
         )
-        manifest.retire_increments(0)
-        increment = self.path(manifest.add_incremental_file())
+        manifest.mark_increments_as_history(0)
+        increment = self.path_in_aof_directory(manifest.add_incremental_file())
         disk.rename(snapshot, base)
         try:
             header = self.buffer.shard_header()
@@ -283,7 +287,7 @@ class AofFiles:
         self._update_total_size()
         self._state.aof_base_bytes = self._state.aof_bytes
         self._state.aof_state = AofState.ON
-        self.record_synced((self.buffer.position, self._machine.replication.offset))
+        self.record_synced((self.buffer.total_appended_bytes, self._machine.replication.offset))
         self.remove_history_files(close)
         return base
 
@@ -296,17 +300,19 @@ class AofFiles:
         state, disk, log = self._state, self.disk, self._machine.log
         manifest = self.manifest.copy()
         name = manifest.add_base_file(is_snapshot, node_id_of(self._machine))
-        path = self.path(name)
+        path = self.path_in_aof_directory(name)
         disk.rename(temporary, path)
         temporary_name = os.path.basename(temporary)
         log.notice(f"Successfully renamed the temporary AOF base file {temporary_name} into {name}")
         is_waiting = state.aof_state is AofState.WAITS_FOR_REWRITE
-        manifest.retire_increments(0 if self.descriptor is None or is_waiting else 1)
+        manifest.mark_increments_as_history(
+            0 if self.incremental_file_descriptor is None or is_waiting else 1
+        )
         increment = ""
         try:
             if is_waiting:
                 increment = manifest.add_incremental_file()
-                disk.rename(self.temporary_increment_path, self.path(increment))
+                disk.rename(self.temporary_increment_path, self.path_in_aof_directory(increment))
                 log.notice(
                     "Successfully renamed the temporary AOF incr file "
                     f"{os.path.basename(self.temporary_increment_path)} into {increment}"
@@ -315,7 +321,7 @@ class AofFiles:
         except OSError:
             disk.unlink_ignoring_errors(path)
             if increment:
-                disk.unlink_ignoring_errors(self.path(increment))
+                disk.unlink_ignoring_errors(self.path_in_aof_directory(increment))
             raise
         self.remove_history_files()
 
@@ -330,7 +336,7 @@ class AofFiles:
         self._update_total_size()
         state.aof_base_bytes = state.aof_bytes
 
-    def _on_auto_gc(self) -> None:
+    def _on_auto_gc_config_change(self) -> None:
         # A running rewrite owns the manifest, and removes obsolete files when it finishes.
         if not self._state.is_rewriting:
             self.remove_history_files()
@@ -338,16 +344,18 @@ class AofFiles:
     def remove_history_files(self, close: Callable[[int], None] | None = None) -> None:
         """Delete obsolete files; if that fails, they stay in the manifest for another attempt."""
         manifest, log = self.manifest, self._machine.log
-        if not manifest.history or self._machine.config.aof_disable_auto_gc:
+        if not manifest.history_files or self._machine.config.aof_disable_auto_gc:
             return
-        for old in manifest.history:
+        for old in manifest.history_files:
             log.notice(f"Removing the history file {old.name} in the background")
         cleaned = manifest.copy()
-        cleaned.history = []
+        cleaned.history_files = []
         try:
-            for old in manifest.history:
-                if files.exists(self.path(old.name)):
-                    self.disk.remove(self.path(old.name), close or files.close)
+            for old in manifest.history_files:
+                if files.exists(self.path_in_aof_directory(old.name)):
+                    self.disk.unlink_with_deferred_close(
+                        self.path_in_aof_directory(old.name), close or files.close
+                    )
             self.save_manifest(cleaned, has_new_files=False)
         except OSError as failure:
             log.warning(f"Cannot remove old AOF files: {failure.strerror}")
@@ -361,12 +369,12 @@ class AofFiles:
 
     def flush(self, *, force: bool = False) -> None:
         """Write the buffer before replies are sent and on every tick. May raise FatalDiskError."""
-        descriptor = self.descriptor
+        descriptor = self.incremental_file_descriptor
         if descriptor is None:
             return
         policy = self._state.fsync_policy
         in_thread = self._syncs_in_thread(policy, force)
-        if self.buffer.is_empty and not self._unwritten:
+        if self.buffer.is_empty and not self._unwritten_chunks:
             # Data that is waiting for the fsync thread isn't on disk yet either.
             is_pending = (
                 self._state.must_fsync_always
@@ -379,9 +387,9 @@ class AofFiles:
         if self.is_syncing and not force and self.pending_bytes <= AOF_BUFFER_MAX_BYTES:
             if in_thread:
                 return
-            if policy == "everysec" and self._postponement.should_postpone(clocks.monotonic()):
+            if policy == "everysec" and self._write_postponer.should_postpone(clocks.monotonic()):
                 return
-        self._postponement.end()
+        self._write_postponer.on_postponed_data_written()
         if self._write(descriptor, policy):
             self._is_synced = False
             if policy != "no":
@@ -390,9 +398,9 @@ class AofFiles:
     def _write(self, descriptor: int, policy: str) -> bool:
         """Write all pending data. Return False if some of it couldn't be written."""
         buffer, timer = self.buffer, self._machine.timer
-        chunks, taken_before = self._unwritten, buffer.taken_bytes
-        chunks += buffer.take()
-        self._unwritten_bytes += buffer.taken_bytes - taken_before
+        chunks, taken_before = self._unwritten_chunks, buffer.total_drained_bytes
+        chunks += buffer.drain()
+        self._unwritten_bytes += buffer.total_drained_bytes - taken_before
         if delay_us := self._debug_switches.aof_write_delay_us:
             self._machine.process.sleep(delay_us / 1e6)
         started_ns = timer()
@@ -408,19 +416,26 @@ class AofFiles:
             error = failure.strerror or str(failure)
             self._log_error(f"Error writing to the AOF file: {error}")
         if (elapsed_ns := timer() - started_ns) >= _LATENCY_RECORD_MIN_NS:
-            self._machine.parts[RequestStats].latency.note("aof-write", elapsed_ns // 1_000_000)
+            self._machine.parts[RequestStats].latency.record_duration(
+                "aof-write", elapsed_ns // 1_000_000
+            )
             if self.is_syncing and policy == "everysec":
-                self._postponement.on_write(elapsed_ns // 1_000_000, clocks.monotonic())
+                self._write_postponer.record_write_during_fsync(
+                    elapsed_ns // 1_000_000, clocks.monotonic()
+                )
         if written != expected:
             self._on_short_write(descriptor, written, error, policy)
             return False
         chunks.clear()
         self._unwritten_bytes = 0
-        self._increment_bytes += written
+        self._incremental_file_bytes += written
         state = self._state
         state.aof_bytes += written
-        self.written_offsets = (buffer.taken_bytes, self._machine.replication.offset)
-        self.written_position = buffer.last_recorded_position
+        self.written_aof_and_repl_offsets = (
+            buffer.total_drained_bytes,
+            self._machine.replication.offset,
+        )
+        self.written_stream_position = buffer.last_recorded_position
         if state.aof_write_error is not None:
             self._machine.log.warning("AOF write error looks solved. The server can write again.")
             state.aof_write_error = None
@@ -435,7 +450,7 @@ class AofFiles:
             )
             error = error or "No space left on device"
             try:
-                self.disk.truncate(descriptor, self._increment_bytes)
+                self.disk.truncate(descriptor, self._incremental_file_bytes)
                 written = 0
             except OSError as failure:
                 self._log_error(
@@ -448,39 +463,41 @@ class AofFiles:
                 "Exiting..."
             )
         if written:
-            self._unwritten = [b"".join(self._unwritten)[written:]]
+            self._unwritten_chunks = [b"".join(self._unwritten_chunks)[written:]]
             self._unwritten_bytes -= written
-        self._increment_bytes += written
+        self._incremental_file_bytes += written
         self._state.aof_bytes += written
         self._state.aof_write_error = error
         self._state.update_write_rejection()
 
     def _log_error(self, text: str) -> None:
         now_s = clocks.monotonic()
-        if now_s - self._error_logged_s > _LOG_ERROR_EVERY_S:
-            self._error_logged_s = now_s
+        if now_s - self._last_error_logged_s > _LOG_ERROR_EVERY_S:
+            self._last_error_logged_s = now_s
             self._machine.log.warning(text)
 
     def _syncs_in_thread(self, policy: str, force: bool) -> bool:
         """Return whether each write is synced by the fsync thread."""
-        if self.buffer.stream is not None:
+        if self.buffer.shard_stream is not None:
             return policy == "always" and not force
         # Outside of durable shards, a replica acknowledges data immediately, so it can't defer the
         # fsync.
-        return self.holds_replies and not self._machine.replication.is_replica
+        return self.holds_replies_until_fsync and not self._machine.replication.is_replica
 
     def _apply_fsync_policy(self, descriptor: int, policy: str, in_thread: bool) -> None:
         """Apply `appendfsync`: sync now, request a background fsync, or do nothing."""
         is_too_soon = self.is_syncing or clocks.monotonic() - self._last_sync_s < _SYNC_EVERY_S
         if policy == "everysec" and is_too_soon:
             return
-        is_exempt = self._machine.config.no_appendfsync_on_rewrite and self.buffer.stream is None
-        if is_exempt and self._state.run is not None:
+        is_exempt = (
+            self._machine.config.no_appendfsync_on_rewrite and self.buffer.shard_stream is None
+        )
+        if is_exempt and self._state.background_save is not None:
             return
         if policy == "always" and not in_thread:
             started_ns = self._machine.timer()
             self.sync_now(descriptor)
-            self._machine.parts[RequestStats].latency.note(
+            self._machine.parts[RequestStats].latency.record_duration(
                 "aof-fsync-always", (self._machine.timer() - started_ns) // 1_000_000
             )
         else:
@@ -496,8 +513,8 @@ class AofFiles:
             raise fatal_fsync_error(failure.strerror) from None
         self._is_synced = True
         self._last_sync_s = clocks.monotonic()
-        self.synced_position = self.written_position
-        self.on_synced(None, self.written_offsets)
+        self.synced_stream_position = self.written_stream_position
+        self.on_synced(None, self.written_aof_and_repl_offsets)
 
     def sync_file_and_directory(self, descriptor: int) -> None:
         """Sync a file, and the manifest that names it. Raises OSError."""
@@ -516,7 +533,7 @@ class AofFiles:
         """Record the result of an fsync. May raise FatalDiskError."""
         if error is not None and self._state.fsync_policy == "always":
             raise fatal_fsync_error(error)
-        if self.descriptor is None:
+        if self.incremental_file_descriptor is None:
             return  # The file was closed in the meantime, so no later fsync could clear an error.
         if error is not None:
             self._is_synced = False
@@ -530,13 +547,13 @@ class AofFiles:
 
     def close(self) -> None:
         """Close all files, and discard the pending data and the errors of those files."""
-        for descriptor in self.retired_descriptors:
+        for descriptor in self.old_descriptors_to_sync:
             files.close(descriptor)
-        self.retired_descriptors.clear()
-        if self.descriptor is not None:
-            files.close(self.descriptor)
-            self.descriptor = None
-        self._unwritten, self._unwritten_bytes = [], 0
-        self.buffer.take()
+        self.old_descriptors_to_sync.clear()
+        if self.incremental_file_descriptor is not None:
+            files.close(self.incremental_file_descriptor)
+            self.incremental_file_descriptor = None
+        self._unwritten_chunks, self._unwritten_bytes = [], 0
+        self.buffer.drain()
         self._state.aof_write_error = self._state.aof_sync_error = None
         self._state.update_write_rejection()

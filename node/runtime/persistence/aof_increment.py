@@ -15,7 +15,10 @@ from .snapshots import write_file
 
 
 class NewIncrementalAof:
-    """A new increment and its manifest. All methods except `close` may raise OSError."""
+    """A new increment and its manifest.
+
+    All methods except `delete_unless_installed` may raise OSError.
+    """
 
     def __init__(self, disk: Disk, directory: str, manifest: Manifest, old_descriptor: int) -> None:
         self._disk, self._directory = disk, directory
@@ -27,7 +30,7 @@ class NewIncrementalAof:
         self._old_descriptor = old_descriptor
         self._new_descriptor: int | None = None
 
-    def prepare(self) -> None:
+    def sync_old_and_create_files(self) -> None:
         """Sync the old increment and create the new files. This runs in a thread."""
         disk = self._disk
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_TRUNC
@@ -54,7 +57,7 @@ class NewIncrementalAof:
         descriptor, self._new_descriptor = self._new_descriptor, None
         return descriptor
 
-    def close(self) -> None:
+    def delete_unless_installed(self) -> None:
         """Delete the files, unless they were installed."""
         if self._new_descriptor is not None:
             files.close(self._new_descriptor)

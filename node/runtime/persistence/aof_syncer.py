@@ -9,18 +9,18 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NoReturn, Protocol
 
-from ...core.loop.held_replies import ReplyGuard
+from ...core.loop.held_replies import DurabilityGuard
 from ...dispatch.request_stats import RequestStats
 from ...machine import Machine
 from ...persistence.aof_positions import StreamPosition
 from ...persistence.status import AofState
 from ...platforms import clocks
 from ..system.disk import Disk, FatalDiskError
-from ..system.threads import ReaderRegistry, WorkerThreadPool
+from ..system.threads import DescriptorWatcher, WorkerThreadPool
 from .aof_files import AofFiles
 
 #: How often a node outside of durable mode records its replication offset in the AOF.
-_RECORD_POSITION_INTERVAL_S: Final = 1.0
+_RECORD_REPL_OFFSET_INTERVAL_S: Final = 1.0
 
 
 def _fsync_and_close(
@@ -41,15 +41,18 @@ def _fsync_and_close(
             disk.close(descriptor)
 
 
-class ReplySender(ReaderRegistry, Protocol):
+class ReplySender(DescriptorWatcher, Protocol):
     """The interface of the data plane, which sends the replies."""
 
-    before_sending: Callable[[], None] | None
+    before_sending_replies: Callable[[], None] | None
 
-    def hold(self, guard: ReplyGuard | None) -> None:
-        """Hold replies until `release` is called. Pass None to stop and send the held replies."""
+    def set_reply_hold_guard(self, guard: DurabilityGuard | None) -> None:
+        """Hold replies until `release_held_replies` is called.
 
-    def release(self, safe_offset: int) -> None:
+        Pass None to stop and send the held replies.
+        """
+
+    def release_held_replies(self, safe_offset: int) -> None:
         """Send the held replies that depend on the AOF only up to position `safe_offset`."""
 
 
@@ -58,88 +61,89 @@ class AofSyncer:
 
     def __init__(self, machine: Machine, plane: ReplySender, files: AofFiles) -> None:
         self._machine = machine
-        self._state = machine.persistence
-        self._plane = plane
+        self._persistence_state = machine.persistence
+        self._reply_sender = plane
         self._files = files
         self._thread = WorkerThreadPool(plane, "fsync", 1)
         self._is_closed = False
         #: The end of the file when the current fsync started.
-        self._syncing_offsets = (0, 0)
-        self._syncing_position: StreamPosition | None = None
-        self._file_number = 0
-        self._position_reported: StreamPosition | None = None
+        self._offsets_at_fsync_start = (0, 0)
+        self._position_at_fsync_start: StreamPosition | None = None
+        self._file_count_at_fsync_start = 0
+        self._position_reported_to_shard: StreamPosition | None = None
         self._position_recorded_at_s = 0.0
 
-    def before_sending(self) -> None:
+    def flush_before_replies(self) -> None:
         """Flush the buffer at the end of a pass."""
         if not self._files.buffer.is_empty:
             self.flush(False)
 
     def flush(self, force: bool) -> None:
         """Write the AOF buffer. With `force`, do so even while an fsync is running."""
-        if force and self._files.descriptor is not None:
+        if force and self._files.incremental_file_descriptor is not None:
             self._files.buffer.append_history()
         try:
             self._files.flush(force=force)
         except FatalDiskError as failure:
             self._exit_now(failure)
-        self._report_written()
-        if self._files.is_fsync_requested or self._files.holds_replies:
+        self._report_written_to_shard()
+        if self._files.is_fsync_requested or self._files.holds_replies_until_fsync:
             self.start_background_fsync()
 
-    def _report_written(self) -> None:
+    def _report_written_to_shard(self) -> None:
         """Report to a durable shard how much of its log is written, or synced if required."""
-        files, stream = self._files, self._files.buffer.stream
+        files, stream = self._files, self._files.buffer.shard_stream
         if stream is None:
             return
-        is_always = self._state.fsync_policy == "always"
-        position = files.synced_position if is_always else files.written_position
-        if position is None or position is self._position_reported:
+        is_always = self._persistence_state.fsync_policy == "always"
+        position = files.synced_stream_position if is_always else files.written_stream_position
+        if position is None or position is self._position_reported_to_shard:
             return
-        if self._state.aof_state is AofState.ON:
-            self._position_reported = position
-            stream.on_written(position.offset)
+        if self._persistence_state.aof_state is AofState.ON:
+            self._position_reported_to_shard = position
+            stream.on_aof_written(position.offset)
 
-    def record_position(self, *, is_last: bool = False) -> None:
+    def record_replication_offset(self, *, is_last: bool = False) -> None:
         """Between writes, record the replication offset in the AOF."""
         files, position = self._files, self._machine.replication.stream_position()
         if (
-            files.buffer.stream is not None
-            or self._state.aof_state is not AofState.ON
+            files.buffer.shard_stream is not None
+            or self._persistence_state.aof_state is not AofState.ON
             or files.pending_bytes
             or position in (None, files.buffer.last_recorded_position)
             or not (
                 is_last
-                or clocks.monotonic() - self._position_recorded_at_s >= _RECORD_POSITION_INTERVAL_S
+                or clocks.monotonic() - self._position_recorded_at_s
+                >= _RECORD_REPL_OFFSET_INTERVAL_S
             )
         ):
             return
         self._position_recorded_at_s = clocks.monotonic()
-        files.buffer.append_position(position)
+        files.buffer.append_stream_position(position)
         self.flush(is_last)
 
-    def use(self, holds_replies: bool) -> None:
+    def set_reply_holding(self, holds_replies: bool) -> None:
         """With `appendfsync always`, hold replies until the writes they depend on are on disk.
 
         This doesn't apply to durable shards, which hold replies themselves.
         """
         files = self._files
         is_always = self._machine.config.appendfsync == "always"
-        holds_replies = holds_replies and is_always and files.buffer.stream is None
-        if holds_replies == files.holds_replies:
+        holds_replies = holds_replies and is_always and files.buffer.shard_stream is None
+        if holds_replies == files.holds_replies_until_fsync:
             return
-        if files.holds_replies and files.descriptor is not None:
+        if files.holds_replies_until_fsync and files.incremental_file_descriptor is not None:
             # Sync first, because the held replies must not be sent before their writes are on disk.
             try:
-                files.sync_now(files.descriptor)
+                files.sync_now(files.incremental_file_descriptor)
             except FatalDiskError as failure:
                 self._exit_now(failure)
-        files.holds_replies = holds_replies
-        self._plane.hold(self if holds_replies else None)
+        files.holds_replies_until_fsync = holds_replies
+        self._reply_sender.set_reply_hold_guard(self if holds_replies else None)
 
-    def end_pass(self) -> tuple[int, int]:
+    def offsets_at_pass_end(self) -> tuple[int, int]:
         """Return the AOF position that must be on disk before this pass's replies are sent."""
-        return self._files.buffer.position, 0
+        return self._files.buffer.total_appended_bytes, 0
 
     def start_background_fsync(self) -> None:
         """Sync the AOF in the fsync thread, if that is due and the thread is free."""
@@ -151,52 +155,55 @@ class AofSyncer:
             self.release_all_replies()
             return
         files.is_fsync_requested, files.is_syncing = False, True
-        self._state.pending_fsyncs += 1
-        self._syncing_offsets, self._syncing_position = (
-            files.written_offsets,
-            files.written_position,
+        self._persistence_state.pending_fsyncs += 1
+        self._offsets_at_fsync_start, self._position_at_fsync_start = (
+            files.written_aof_and_repl_offsets,
+            files.written_stream_position,
         )
-        self._file_number = files.buffer.file_count
-        descriptors, files.retired_descriptors = files.retired_descriptors, []
-        if files.descriptor is not None:
-            descriptors.append(files.disk.duplicate(files.descriptor))
+        self._file_count_at_fsync_start = files.buffer.started_file_count
+        descriptors, files.old_descriptors_to_sync = files.old_descriptors_to_sync, []
+        if files.incremental_file_descriptor is not None:
+            descriptors.append(files.disk.duplicate_descriptor(files.incremental_file_descriptor))
         job = partial(_fsync_and_close, files.disk, descriptors, files.unsynced_directory)
         if self._is_closed:
             self._on_synced(job(), None)
         else:
-            self._thread.begin(job, self._on_synced)
+            self._thread.start_offset(job, self._on_synced)
 
     def _on_synced(self, result: tuple[str | None, int], bug: BaseException | None) -> None:
         if bug is not None:
             raise bug
         files, (error, elapsed_ns) = self._files, result
         files.is_syncing = False
-        self._state.pending_fsyncs -= 1
+        self._persistence_state.pending_fsyncs -= 1
         try:
-            files.on_synced(error, self._syncing_offsets)
+            files.on_synced(error, self._offsets_at_fsync_start)
         except FatalDiskError as failure:
             self._exit_now(failure)
-        if error is None and self._file_number == files.buffer.file_count:
-            files.synced_position, files.unsynced_directory = self._syncing_position, None
-        if files.holds_replies:
+        if error is None and self._file_count_at_fsync_start == files.buffer.started_file_count:
+            files.synced_stream_position, files.unsynced_directory = (
+                self._position_at_fsync_start,
+                None,
+            )
+        if files.holds_replies_until_fsync:
             latency = self._machine.parts[RequestStats].latency
-            latency.note("aof-fsync-always", elapsed_ns // 1_000_000)
-            self._plane.release(self._syncing_offsets[0])
+            latency.record_duration("aof-fsync-always", elapsed_ns // 1_000_000)
+            self._reply_sender.release_held_replies(self._offsets_at_fsync_start[0])
         # Flush the writes that arrived during the fsync.
         self.flush(False)
 
     def release_all_replies(self) -> None:
         """Release the replies for everything that has been written."""
-        if self._files.holds_replies:
-            self._plane.release(self._files.written_offsets[0])
+        if self._files.holds_replies_until_fsync:
+            self._reply_sender.release_held_replies(self._files.written_aof_and_repl_offsets[0])
 
     def _exit_now(self, failure: FatalDiskError) -> NoReturn:
         """Exit, because replies must not be sent for writes that are not on disk."""
         self._machine.log.warning(str(failure))
-        self._files.disk.give_up()
+        self._files.disk.exit_on_write_failure()
 
     def close(self) -> None:
         """Wait for the fsync thread. Later writes are synced in the main thread."""
         self._thread.close(wait=True)
         self._is_closed = True
-        self._files.holds_replies = False
+        self._files.holds_replies_until_fsync = False

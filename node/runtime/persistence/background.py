@@ -16,12 +16,12 @@ from ...persistence.snapshot import Snapshot
 from ...persistence.status import BackgroundSaveKind
 from ...platforms import files, threads
 from ..system.disk import Disk
-from ..system.threads import ReaderRegistry, WorkerThreadPool
+from ..system.threads import DescriptorWatcher, WorkerThreadPool
 from .snapshots import FileWriter
 from .spill import SpillFiles
 
 #: The size of one write, and the maximum number of writes queued for the thread.
-BATCH_BYTES: Final = 256 * 1024
+WRITE_BATCH_BYTES: Final = 256 * 1024
 _QUEUED_BATCHES_MAX: Final = 4
 
 
@@ -41,35 +41,40 @@ class _SnapshotRun:
     queued_batch_count: int = 0
     #: These two change only under the lock.
     is_finished: bool = False
-    is_installed: bool = False
+    is_file_installed: bool = False
 
 
 class BackgroundSaver:
     """Starts snapshots, and handles their end."""
 
-    def __init__(self, machine: Machine, plane: ReaderRegistry, disk: Disk) -> None:
+    def __init__(self, machine: Machine, plane: DescriptorWatcher, disk: Disk) -> None:
         self._machine, self._disk = machine, disk
         self._thread: WorkerThreadPool | None = WorkerThreadPool(plane, "save", 1)
-        self._run: _SnapshotRun | None = None
+        self._current_run: _SnapshotRun | None = None
         #: Held by the thread while it installs a file.
-        self.lock = threads.Lock()
-        machine.snapshots.connect(SpillFiles(machine, disk, self.close_in_background))
+        self.install_lock = threads.Lock()
+        machine.snapshots.set_spill_function(
+            SpillFiles(machine, disk, self.close_file_in_background)
+        )
 
-    def begin(
+    def start_offset(
         self, kind: BackgroundSaveKind, on_end: CompletionCallback, *, feeds_replicas: bool = False
     ) -> None:
-        """Start a run. Call `write`, `stream_snapshot` or `prepare` next."""
-        assert self._run is None
-        self._run = _SnapshotRun(on_end)
+        """Start a run.
+
+        Call `write_snapshot_file`, `stream_snapshot` or `run_preparation_job` next.
+        """
+        assert self._current_run is None
+        self._current_run = _SnapshotRun(on_end)
         self._machine.persistence.record_background_save_start(kind, is_for_replicas=feeds_replicas)
 
-    def prepare(self, job: Callable[[], object], callback: Callable[[], None]) -> None:
+    def run_preparation_job(self, job: Callable[[], object], callback: Callable[[], None]) -> None:
         """Run `job` in the thread under the lock, then call `callback`. Both may raise."""
-        run = self._run
+        run = self._current_run
         assert run is not None
 
         def work() -> None:
-            with self.lock:
+            with self.install_lock:
                 if not run.is_finished:
                     job()
 
@@ -77,13 +82,13 @@ class BackgroundSaver:
 
     def stream_snapshot(self, layout: SnapshotLayout, on_step: Callable[[], None]) -> Snapshot:
         """Start the snapshot. The caller must consume its bytes and then call `finish`."""
-        run = self._run
+        run = self._current_run
         assert run is not None
-        run.snapshot = self._machine.snapshots.begin(layout, on_step)
-        self._machine.persistence.watch(run.snapshot)
+        run.snapshot = self._machine.snapshots.start_offset(layout, on_step)
+        self._machine.persistence.track_snapshot_progress(run.snapshot)
         return run.snapshot
 
-    def write(
+    def write_snapshot_file(
         self,
         layout: SnapshotLayout,
         path: str,
@@ -95,7 +100,7 @@ class BackgroundSaver:
 
         Once the file is on disk, the thread calls `install` with its path.
         """
-        run = self._run
+        run = self._current_run
         assert run is not None
         # Use an absolute path, in case CONFIG SET dir changes the working directory.
         path = files.absolute_path(path)
@@ -114,26 +119,30 @@ class BackgroundSaver:
         if run.is_finished or snapshot is None or file is None:
             return
         while run.queued_batch_count < _QUEUED_BATCHES_MAX and (
-            batch := snapshot.take_batch(BATCH_BYTES)
+            batch := snapshot.take_batch(WRITE_BATCH_BYTES)
         ):
             run.queued_batch_count += 1
-            self._submit(run, partial(file.write, batch), partial(self._on_written, run, install))
+            self._submit(
+                run, partial(file.write, batch), partial(self._on_batch_written, run, install)
+            )
         if snapshot.failure is not None:
             self.finish(snapshot.failure)
-        elif snapshot.is_complete and not run.queued_batch_count:
-            self._submit(run, partial(self._install, run, file, install), self.finish)
+        elif snapshot.is_fully_read and not run.queued_batch_count:
+            self._submit(run, partial(self._sync_and_install_file, run, file, install), self.finish)
 
-    def _on_written(self, run: _SnapshotRun, install: Callable[[str], None]) -> None:
+    def _on_batch_written(self, run: _SnapshotRun, install: Callable[[str], None]) -> None:
         run.queued_batch_count -= 1
         self._submit_batches(run, install)
         self._machine.snapshots.wake()
 
-    def _install(self, run: _SnapshotRun, file: FileWriter, install: Callable[[str], None]) -> None:
+    def _sync_and_install_file(
+        self, run: _SnapshotRun, file: FileWriter, install: Callable[[str], None]
+    ) -> None:
         file.sync()
-        with self.lock:
+        with self.install_lock:
             if not run.is_finished:
                 install(file.path)
-                run.is_installed = True
+                run.is_file_installed = True
 
     def _submit(
         self, run: _SnapshotRun, job: Callable[[], object], callback: Callable[[], None]
@@ -143,7 +152,7 @@ class BackgroundSaver:
                 job()
 
         def done(_: object, failure: BaseException | None) -> None:
-            if run is not self._run:
+            if run is not self._current_run:
                 return
             try:
                 if failure is None:
@@ -154,41 +163,41 @@ class BackgroundSaver:
                 self.finish(failure)
 
         assert self._thread is not None
-        self._thread.begin(work, done)
+        self._thread.start_offset(work, done)
 
     def finish(self, failure: BaseException | None = None) -> None:
         """End the run, if there is one. Afterwards, its file is either installed or deleted."""
-        run, self._run = self._run, None
+        run, self._current_run = self._current_run, None
         if run is None:
             return
-        with self.lock:
+        with self.install_lock:
             run.is_finished = True
-        if run.snapshot is not None and not run.snapshot.is_complete:
+        if run.snapshot is not None and not run.snapshot.is_fully_read:
             run.snapshot.abort()
             self._machine.snapshots.wake()
         if run.file is not None:
-            if not run.is_installed:
+            if not run.is_file_installed:
                 self._disk.unlink_ignoring_errors(run.file.path)
-            self.close_in_background(run.file.descriptor)
-        run.on_end(None if run.is_installed else failure)
+            self.close_file_in_background(run.file.descriptor)
+        run.on_end(None if run.is_file_installed else failure)
 
-    def stop(self) -> None:
+    def cancel_run(self) -> None:
         """End the run, because it is no longer needed."""
         self.finish(SnapshotCanceledError())
 
-    def close_in_background(self, descriptor: int) -> None:
+    def close_file_in_background(self, descriptor: int) -> None:
         """Close a file in the thread, because freeing a deleted file can be slow."""
         if self._thread is None:
             files.close(descriptor)
         else:
-            self._thread.begin(partial(files.close, descriptor), lambda *_: None)
+            self._thread.start_offset(partial(files.close, descriptor), lambda *_: None)
 
     def close(self) -> None:
         """Stop the thread and then the run, so that the run can't submit more jobs."""
         thread, self._thread = self._thread, None
         if thread is not None:
             thread.close(wait=True)
-        self.stop()
+        self.cancel_run()
 
 
 def describe_failure(failure: BaseException) -> str:

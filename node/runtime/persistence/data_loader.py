@@ -25,8 +25,8 @@ _LOADING_SLICE_S: Final = 0.005
 _BLOCKING_LOAD_MAX_S: Final = 0.03
 #: How long a primary with unreadable files waits to detect that it has been replaced. This is long
 #: enough to connect to the other nodes, but doesn't delay a failover much.
-_SUCCESSOR_WAIT_S: Final = 2.0
-_POLL_S: Final = 0.05
+_DETECT_REPLACEMENT_WAIT_S: Final = 2.0
+_REPLACEMENT_POLL_INTERVAL_S: Final = 0.05
 
 
 class DataLoader:
@@ -36,8 +36,8 @@ class DataLoader:
         self, machine: Machine, files: AofFiles, set_aside: SetAsideFiles, log: RedisLog
     ) -> None:
         self._machine = machine
-        self.files = files
-        self._set_aside = set_aside
+        self.aof_files = files
+        self._set_aside_files = set_aside
         self._log = log
 
     async def load_at_start(self, on_slow_or_done: Callable[[], None]) -> bool:
@@ -55,22 +55,22 @@ class DataLoader:
 
     async def _load_and_open_aof(self, on_slow_or_done: Callable[[], None]) -> bool:
         machine, config = self._machine, self._machine.config
-        remove_stale_temporary_files(machine, self.files.disk)
+        remove_stale_temporary_files(machine, self.aof_files.disk)
         try:
             try:
                 if config.appendonly:
-                    self.files.load_manifest()
+                    self.aof_files.load_manifest()
                 await self._load_in_time_slices(
                     self._iter_load_steps(config.dbfilename), on_slow_or_done
                 )
             except (LoadError, ManifestError) as failure:
                 # Operators and tools look for the cause at the end of the log.
                 self._log.warning(str(failure))
-                await self._wait_for_successor(on_slow_or_done)
+                await self._wait_to_detect_replacement(on_slow_or_done)
                 if not self._try_start_empty():
                     return False
             if config.appendonly:
-                self.files.open_at_start()
+                self.aof_files.open_at_start()
         except OSError as failure:
             self._log.warning(f"Fatal error loading the DB: {failure}. Exiting.")
             return False
@@ -79,23 +79,23 @@ class DataLoader:
                 machine.loading.end()
         return True
 
-    async def _wait_for_successor(self, on_slow_or_done: Callable[[], None]) -> None:
+    async def _wait_to_detect_replacement(self, on_slow_or_done: Callable[[], None]) -> None:
         """Give a primary with `cluster-join` time to detect that it has been replaced.
 
         If it exited immediately, its nodes.conf would still list it as a primary, so it would fail
         in the same way after every restart.
         """
         machine, cluster = self._machine, self._machine.cluster
-        if cluster is None or cluster.guard is None or cluster.my_primary_id is not None:
+        if cluster is None or cluster.data_guard is None or cluster.my_primary_id is not None:
             return
         if not cluster.core.state.replicas_of(cluster.core.state.myself):
             return
         # Clients and replicas must not see the incomplete data.
-        machine.loading.begin(0, "corrupt files")
+        machine.loading.start_offset(0, "corrupt files")
         on_slow_or_done()
-        with trio.move_on_after(_SUCCESSOR_WAIT_S):
+        with trio.move_on_after(_DETECT_REPLACEMENT_WAIT_S):
             while cluster.my_primary_id is None:  # noqa: ASYNC110
-                await trio.sleep(_POLL_S)
+                await trio.sleep(_REPLACEMENT_POLL_INTERVAL_S)
         if cluster.my_primary_id is None:
             self._log.warning(
                 "This primary cannot load its files (see above) and is exiting. Repair the files, "
@@ -110,18 +110,18 @@ class DataLoader:
         """
         machine, config = self._machine, self._machine.config
         cluster = machine.cluster
-        if cluster is None or cluster.guard is None or cluster.my_primary_id is None:
+        if cluster is None or cluster.data_guard is None or cluster.my_primary_id is None:
             return False
-        cluster.shard.on_log_discarded()
-        snapshot = self._set_aside.save(None)
+        cluster.durable_shard.on_log_discarded()
+        snapshot = self._set_aside_files.save(None)
         corrupt = config.appenddirname if config.appendonly else config.dbfilename
         # The lock file is in the AOF's directory, and must not be moved with it.
-        self.files.lock.release()
-        moved = self._set_aside.move_corrupt_files(snapshot, corrupt)
+        self.aof_files.lock.release()
+        moved = self._set_aside_files.move_corrupt_files(snapshot, corrupt)
         if config.appendonly:
-            self.files.acquire_lock()
+            self.aof_files.acquire_lock()
         self._clear_data()
-        self.files.manifest = Manifest(config.appendfilename)
+        self.aof_files.manifest = Manifest(config.appendfilename)
         machine.persistence.on_snapshot_read(0, (), {})
         self._log.warning(
             "This replica cannot load its files, so it starts empty and syncs with its primary. "
@@ -132,19 +132,20 @@ class DataLoader:
 
     def _iter_load_steps(self, path: str) -> Iterator[None]:
         """Load all data from the files that the configuration specifies."""
-        machine, config, aof = self._machine, self._machine.config, self.files
+        machine, config, aof = self._machine, self._machine.config, self.aof_files
         if config.appendonly:
             total_bytes = sum(
-                file_size_or_zero(aof.path(each.name)) for each in aof.manifest.files()
+                file_size_or_zero(aof.path_in_aof_directory(each.name))
+                for each in aof.manifest.files()
             )
             if not aof.manifest.is_empty:
-                machine.loading.begin(total_bytes, config.appenddirname)
+                machine.loading.start_offset(total_bytes, config.appenddirname)
                 yield from load_aof(machine, aof.manifest, config.appenddirname, aof.disk)
                 self._log.notice(
                     f"DB loaded from append only file: {self._elapsed_s():.3f} seconds"
                 )
         elif files.exists(path):
-            machine.loading.begin(files.size_of(path), path)
+            machine.loading.start_offset(files.size_of(path), path)
             # A cluster primary only deletes keys once it is known to have the newest data.
             is_standalone_primary = config.replicaof is None and machine.cluster is None
             yield from load_snapshot(machine, path, drop_expired=is_standalone_primary)
@@ -184,7 +185,7 @@ class DataLoader:
         try:
             if flush:
                 self._clear_data()
-            machine.loading.begin(0, "DEBUG")
+            machine.loading.start_offset(0, "DEBUG")
             for _ in load():
                 machine.parts[NodeContext].load_compressor.compress_until_chunk_fits()
         except (LoadError, OSError) as failure:

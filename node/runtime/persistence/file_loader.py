@@ -30,10 +30,10 @@ from ..system.disk import Disk
 #: The chunk size. A chunk takes a few milliseconds to load.
 _CHUNK_BYTES: Final = 64 * 1024
 #: The chunk size when `key-load-delay` is set, for tests.
-_DELAYED_LOAD_CHUNK_BYTES: Final = 512
+_KEY_LOAD_DELAY_CHUNK_BYTES: Final = 512
 #: Enough bytes to distinguish a snapshot from commands.
 _SIGNATURE_BYTES: Final = 9
-_SKIP_KEYS_HINT: Final = " To start without such keys, set rdb-skip-refused-keys to yes."
+_SKIP_REFUSED_KEYS_HINT: Final = " To start without such keys, set rdb-skip-refused-keys to yes."
 
 
 class LoadError(Exception):
@@ -76,17 +76,17 @@ def _read_snapshot(
         replaces_existing_keys=replaces,
     )
     options = ReadOptions(
-        limits=machine.keyspace.limits,
+        collection_limits=machine.keyspace.limits,
         check_checksum=machine.config.rdbchecksum,
         database_count=machine.keyspace.database_count,
         total_bytes=total_bytes,
-        skips_refused_values=machine.config.rdb_skip_refused_keys,
+        skips_unsupported_values=machine.config.rdb_skip_refused_keys,
     )
     reader = SnapshotReader(options, sink)
     try:
         while not reader.is_done:
             delay_us = machine.config.key_load_delay
-            chunk = file.read(_DELAYED_LOAD_CHUNK_BYTES if delay_us > 0 else _CHUNK_BYTES)
+            chunk = file.read(_KEY_LOAD_DELAY_CHUNK_BYTES if delay_us > 0 else _CHUNK_BYTES)
             if not chunk:
                 reader.finish()
                 break
@@ -100,22 +100,22 @@ def _read_snapshot(
         raise LoadError(
             f"Error loading the snapshot {path}: {failure.reason} (at offset {failure.offset} of "
             f"{total_bytes} bytes). Terminating server after rdb file reading failure."
-            + (_SKIP_KEYS_HINT if failure.is_refused_value else "")
+            + (_SKIP_REFUSED_KEYS_HINT if failure.is_unsupported_module_value else "")
         ) from None
     except OSError as failure:
         raise LoadError(f"Error reading {path}: {failure.strerror}") from None
     for warning in sink.warnings():
         machine.log.warning(warning)
-    for key in sink.empty_keys:
+    for key in sink.first_empty_keys:
         machine.log.notice(f"skipping empty key: {key.decode('utf-8', 'backslashreplace')}")
     machine.log.notice(
         f"Done loading RDB, keys loaded: {sink.loaded_count}, keys expired: "
-        f"{len(sink.expired_keys)}, empty keys skipped: {sink.empty_count}."
+        f"{len(sink.expired_keys)}, empty keys skipped: {sink.empty_key_count}."
     )
     # Replicas that continue from this snapshot have to delete both kinds of keys.
-    missing = [*sink.expired_keys, *((database, key) for database, key, _ in sink.refused_keys)]
+    missing = [*sink.expired_keys, *((database, key) for database, key, _ in sink.unsupported_keys)]
     machine.persistence.on_snapshot_read(sink.loaded_count, missing, sink.aux_fields)
-    yield reader.remainder
+    yield reader.trailing_data
 
 
 def load_aof(machine: Machine, manifest: Manifest, directory: str, disk: Disk) -> Iterator[None]:
@@ -133,10 +133,10 @@ def load_aof(machine: Machine, manifest: Manifest, directory: str, disk: Disk) -
                 f"The append log file {each.name} doesn't exist: {failure.strerror}"
             ) from None
         seconds = (machine.clock.unix_time_us() // 1000 - started_ms) / 1000
-        kind = "base" if each.kind == "b" else "incr"
+        kind = "base" if each.file_type == "b" else "incr"
         machine.log.notice(f"DB loaded from {kind} file {each.name}: {seconds:.3f} seconds")
-    if manifest.node_id is not None:
-        machine.persistence.loaded_metadata[NODE_ID_AUX_FIELD] = manifest.node_id
+    if manifest.base_creator_node_id is not None:
+        machine.persistence.loaded_aux_fields[NODE_ID_AUX_FIELD] = manifest.base_creator_node_id
 
 
 def _load_aof_file(
@@ -152,7 +152,7 @@ def _load_aof_file(
             rest = remainder
             yield
         offset = file.tell() - len(rest)
-    yield from _AofReplayer(machine, file, path, disk, can_truncate).read(rest, offset)
+    yield from _AofReplayer(machine, file, path, disk, can_truncate).replay_all(rest, offset)
 
 
 class _AofReplayer:
@@ -166,18 +166,18 @@ class _AofReplayer:
         self._path = path
         self._disk = disk
         self._can_truncate = can_truncate
-        self._replay = machine.parts.construct(CommandReplayer, ClientKind.NORMAL)
+        self._command_replayer = machine.parts.construct(CommandReplayer, ClientKind.NORMAL)
         #: The offset at which the last transaction starts.
-        self._transaction_start = 0
-        self._positions = machine.persistence.position_reader
+        self._transaction_start_offset = 0
+        self._position_reader = machine.persistence.aof_position_reader
         #: The offset after the last position line. A member of a durable shard truncates the file
         #: here.
-        self._position_end = 0
+        self._offset_after_position_line = 0
 
-    def read(self, chunk: bytes, offset: int) -> Iterator[None]:
+    def replay_all(self, chunk: bytes, offset: int) -> Iterator[None]:
         """Run all commands; `chunk` has already been read, and starts at `offset`."""
-        reader = AofReader(offset, with_annotations=self._positions is not None)
-        self._position_end = offset
+        reader = AofReader(offset, with_annotations=self._position_reader is not None)
+        self._offset_after_position_line = offset
         file = self._file
         try:
             while chunk or (chunk := file.read(_CHUNK_BYTES)):
@@ -185,7 +185,7 @@ class _AofReplayer:
                 self._apply_commands(reader, reader.feed(chunk))
                 chunk = b""
                 yield
-            while (commands := reader.finish()) or reader.entries:
+            while (commands := reader.finish()) or reader.last_parsed_entries:
                 self._apply_commands(reader, commands)
                 yield
         except AofFormatError as failure:
@@ -197,11 +197,11 @@ class _AofReplayer:
             raise LoadError(
                 f"Unrecoverable error reading the append only file {self._path}: {failure.strerror}"
             ) from None
-        if reader.offset != offset:
+        if reader.last_command_end_offset != offset:
             self._machine.persistence.on_aof_read(reader.trailing_annotation)
-        positions = self._positions
-        if positions is not None and positions.position is not None:
-            if positions.has_pending_commands or reader.rest_bytes:
+        positions = self._position_reader
+        if positions is not None and positions.last_stream_position is not None:
+            if positions.has_pending_commands or reader.incomplete_command_bytes:
                 if not self._can_truncate:
                     # Truncating any file but the last would leave a gap in the log.
                     raise LoadError(f"Unexpected end of the append only file {self._path}")
@@ -209,26 +209,28 @@ class _AofReplayer:
                     f"The end of {self._path} was never acknowledged, and is dropped"
                 )
                 positions.discard_pending()
-                self._machine.persistence.loaded_history.discard_pending()
-                self._truncate(self._position_end)
-        elif self._replay.in_transaction:
+                self._machine.persistence.loaded_history.discard_after_last_position()
+                self._truncate(self._offset_after_position_line)
+        elif self._command_replayer.in_transaction:
             self._machine.log.warning(
                 f"Revert incomplete MULTI/EXEC transaction from AOF file {self._path}"
             )
-            self._truncate_incomplete_tail(self._transaction_start)
-        elif reader.rest_bytes:
-            self._truncate_incomplete_tail(reader.offset)
+            self._truncate_incomplete_tail(self._transaction_start_offset)
+        elif reader.incomplete_command_bytes:
+            self._truncate_incomplete_tail(reader.last_command_end_offset)
 
     def _apply_commands(self, reader: AofReader, commands: list[list[bytes]]) -> None:
-        replay, ready = self._replay, commands
+        replay, ready = self._command_replayer, commands
         if self._machine.cluster is not None:
-            self._machine.persistence.loaded_history.on_entries(reader.entries)
-        if self._positions is not None:
-            ready = self._positions.take(commands)
+            self._machine.persistence.loaded_history.on_aof_entries(reader.last_parsed_entries)
+        if self._position_reader is not None:
+            ready = self._position_reader.feed_entries(commands)
             last = _last_matching_index(commands, is_position_line)
             if last >= 0:
                 is_end = last + 1 == len(commands)
-                self._position_end = reader.offset if is_end else reader.offset_of_command(last + 1)
+                self._offset_after_position_line = (
+                    reader.last_command_end_offset if is_end else reader.offset_of_command(last + 1)
+                )
         apply = replay.apply
         args: list[bytes] = []
         try:
@@ -236,17 +238,19 @@ class _AofReplayer:
                 apply(args)
         except ReplayError as failure:
             index = _last_matching_index(commands, lambda each: each is args)
-            offset = reader.offset_of_command(index) if index >= 0 else self._position_end
+            offset = (
+                reader.offset_of_command(index) if index >= 0 else self._offset_after_position_line
+            )
             raise LoadError(
                 f"{failure} reading the append only file {self._path} at offset {offset}"
             ) from None
         if replay.in_transaction and (begin := _last_matching_index(commands, _is_multi)) >= 0:
-            self._transaction_start = reader.offset_of_command(begin)
+            self._transaction_start_offset = reader.offset_of_command(begin)
 
     def _truncate_incomplete_tail(self, offset: int) -> None:
         """Truncate an incomplete file, if the configuration allows it."""
         log, path = self._machine.log, self._path
-        self._replay.discard_transaction()
+        self._command_replayer.discard_transaction()
         if not self._can_truncate or not self._machine.config.aof_load_truncated:
             raise LoadError(
                 f"Unexpected end of file reading the append only file {path}. You can: 1) Make a "
@@ -262,12 +266,12 @@ class _AofReplayer:
     def _truncate_corrupt_tail(self, offset: int) -> None:
         """Truncate a file that is corrupt at `offset`, if the configuration allows it."""
         log, path = self._machine.log, self._path
-        end = self._transaction_start if self._replay.in_transaction else offset
+        end = self._transaction_start_offset if self._command_replayer.in_transaction else offset
         lost_bytes = self._file.seek(0, os.SEEK_END) - end
         # A member of a durable shard may have acknowledged the writes in the tail, and its vote
         # must not count as if it still had them.
         config = self._machine.config
-        is_durable = config.cluster_durable or self._positions is not None
+        is_durable = config.cluster_durable or self._position_reader is not None
         limit_bytes = config.aof_load_corrupt_tail_max_size
         if is_durable or not self._can_truncate or lost_bytes >= limit_bytes:
             hint = f", or set aof-load-corrupt-tail-max-size to {lost_bytes + 1}"
@@ -276,7 +280,7 @@ class _AofReplayer:
                 "backup of your AOF file, then use ./redis-check-aof --fix <filename.manifest>"
                 + (hint if self._can_truncate and not is_durable else "")
             ) from None
-        self._replay.discard_transaction()
+        self._command_replayer.discard_transaction()
         log.warning(f"Truncating the corrupt AOF file tail of {path}: {lost_bytes} bytes at {end}")
         self._truncate(end)
         log.warning(f"AOF {path} loaded anyway because aof-load-corrupt-tail-max-size is enabled")

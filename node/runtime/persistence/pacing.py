@@ -8,7 +8,7 @@ import trio
 from ...dispatch.context import NodeContext
 
 #: How often to check whether the training thread has finished.
-_POLL_S: Final = 0.005
+_TRAINING_POLL_INTERVAL_S: Final = 0.005
 
 
 async def compress_loaded_values(context: NodeContext, timeout_s: float = math.inf) -> None:
@@ -19,4 +19,4 @@ async def compress_loaded_values(context: NodeContext, timeout_s: float = math.i
     """
     deadline_s = trio.current_time() + timeout_s
     while context.load_compressor.step() and trio.current_time() < deadline_s:  # noqa: ASYNC110
-        await trio.sleep(_POLL_S if context.compression.is_training else 0)
+        await trio.sleep(_TRAINING_POLL_INTERVAL_S if context.compression.is_training else 0)

@@ -34,11 +34,11 @@ from .snapshots import (
     install_snapshot,
     rdb_layout,
     save_snapshot,
-    temporary_base_path,
+    temporary_aof_base_path,
     temporary_snapshot_path,
 )
 
-_RETRY_S: Final = 0.01
+_BUSY_SCRIPT_RETRY_S: Final = 0.01
 
 
 class ServerPersistence:
@@ -48,25 +48,25 @@ class ServerPersistence:
         self, machine: Machine, plane: ReplySender, log: RedisLog, disk: Disk | None = None
     ) -> None:
         self._machine = machine
-        self._state = machine.persistence
+        self._persistence_state = machine.persistence
         self._plane = plane
         self._log = log
         self.disk = disk or Disk()
-        self.saver = BackgroundSaver(machine, plane, self.disk)
-        self.files = AofFiles(machine, self.disk)
+        self.background_saver = BackgroundSaver(machine, plane, self.disk)
+        self.aof_files = AofFiles(machine, self.disk)
         self._snapshot_lock = FileLock(log)
         #: Before startup, enabling the AOF doesn't open it.
         self._is_started = False
         #: The AOF and replication offsets at the start of the last rewrite.
         self._rewrite_start_offsets = (0, 0)
-        self.set_aside = SetAsideFiles(machine, self.files)
-        self._loader = DataLoader(machine, self.files, self.set_aside, log)
-        self._syncer = AofSyncer(machine, plane, self.files)
-        self._state.connect(self)
-        machine.ticks.append(self._on_tick)
-        machine.config.on_change("appendonly", self._on_appendonly)
-        machine.config.on_change("appendfsync", self._on_appendfsync)
-        machine.config.on_change("aof-timestamp-enabled", self._on_aof_timestamp_enabled)
+        self.set_aside_files = SetAsideFiles(machine, self.aof_files)
+        self._loader = DataLoader(machine, self.aof_files, self.set_aside_files, log)
+        self._syncer = AofSyncer(machine, plane, self.aof_files)
+        self._persistence_state.set_data_files(self)
+        machine.tick_callbacks.append(self._on_tick)
+        machine.config.on_change("appendonly", self._on_appendonly_change)
+        machine.config.on_change("appendfsync", self._on_appendfsync_change)
+        machine.config.on_change("aof-timestamp-enabled", self._on_aof_timestamp_change)
 
     # --- start ----------------------------------------------------------------------------------
 
@@ -74,8 +74,8 @@ class ServerPersistence:
         """Lock the files that the configuration writes. Raises BlockingIOError with a message."""
         config = self._machine.config
         if config.appendonly:
-            self.files.acquire_lock()
-        if (conflict := self._lock_snapshot()) is not None:
+            self.aof_files.acquire_lock()
+        if (conflict := self._update_snapshot_file_lock()) is not None:
             # Several servers with the default save points often share a directory in development.
             # They may start, but only the first one saves automatically.
             is_intended = config.cluster_enabled or config.save != Config.save.default
@@ -88,9 +88,9 @@ class ServerPersistence:
             )
             config.set([("save", "")])
         for name in ("save", "dbfilename", "dir"):
-            config.on_change(name, self._lock_snapshot)
+            config.on_change(name, self._update_snapshot_file_lock)
 
-    def _lock_snapshot(self) -> str | None:
+    def _update_snapshot_file_lock(self) -> str | None:
         """Lock the snapshot file as long as there are save points. Return an error on failure."""
         config = self._machine.config
         if not config.save or config.is_sentinel:
@@ -111,22 +111,26 @@ class ServerPersistence:
             return False
         machine = self._machine
         if machine.cluster is None:
-            machine.replication.restore_position(
-                self._state.loaded_position, self._state.loaded_expired_keys
+            machine.replication.restore_loaded_position(
+                self._persistence_state.loaded_stream_position,
+                self._persistence_state.loaded_expired_keys,
             )
         else:
             machine.cluster.history.restore()
-            self.files.buffer.enable_history_recording(machine.replication.history_record)
-        self._state.loaded_expired_keys = ()
-        if self.files.descriptor is not None:
+            self.aof_files.buffer.enable_history_recording(machine.replication.history_record)
+        self._persistence_state.loaded_expired_keys = ()
+        if self.aof_files.incremental_file_descriptor is not None:
             self._flush_aof(True)
         return True
 
     def _on_tick(self) -> None:
-        if self.files.descriptor is not None:
+        if self.aof_files.incremental_file_descriptor is not None:
             self._flush_aof(False)
-            self._syncer.record_position()
-        if self._state.is_aof_buffer_full and self._machine.replication.ignores_disk_errors:
+            self._syncer.record_replication_offset()
+        if (
+            self._persistence_state.is_aof_buffer_full
+            and self._machine.replication.ignores_disk_errors
+        ):
             self._log.warning(
                 "The AOF can't be written, but replica-ignore-disk-write-errors is enabled. "
                 "Discarding the AOF buffer."
@@ -138,7 +142,7 @@ class ServerPersistence:
 
     def save_now(self) -> bool:
         """Write a snapshot for SAVE, blocking all clients."""
-        if self._state.run is not None:
+        if self._persistence_state.background_save is not None:
             return False
         return self._save_in_foreground()
 
@@ -150,124 +154,134 @@ class ServerPersistence:
             self._log.warning(f"Write error saving DB on disk: {failure.strerror}")
             return False
         self._log.notice("DB saved on disk")
-        self._state.snapshots.count += 1
-        self._state.on_saved()
+        self._persistence_state.snapshots.count += 1
+        self._persistence_state.on_saved()
         return True
 
     def start_background_save(self) -> bool:
         """Start a BGSAVE. Return False if a snapshot or rewrite is already running."""
-        if self._state.run is not None:
+        if self._persistence_state.background_save is not None:
             return False
-        self._state.snapshots.count += 1
+        self._persistence_state.snapshots.count += 1
         self.save_in_background()
         return True
 
     def save_in_background(self, on_end: Callable[[bool], object] = bool) -> None:
         """Start writing a snapshot file. `on_end` is called with whether it succeeded."""
         config = self._machine.config
-        self.saver.begin(BackgroundSaveKind.SNAPSHOT, partial(self._on_saved, on_end))
+        self.background_saver.start_offset(
+            BackgroundSaveKind.SNAPSHOT, partial(self._on_background_save_ended, on_end)
+        )
         self._log.notice("Background saving started")
-        self.saver.write(
+        self.background_saver.write_snapshot_file(
             rdb_layout(self._machine),
             temporary_snapshot_path(config.dbfilename, process.current_pid()),
             partial(install_snapshot, self.disk, file_system.absolute_path(config.dbfilename)),
             incremental_fsync=config.rdb_save_incremental_fsync,
         )
 
-    def _on_saved(self, on_end: Callable[[bool], object], failure: BaseException | None) -> None:
+    def _on_background_save_ended(
+        self, on_end: Callable[[bool], object], failure: BaseException | None
+    ) -> None:
         if failure is None:
             self._log.notice("DB saved on disk")
             self._log.notice("Background saving terminated with success")
-            self._state.on_background_saved()
+            self._persistence_state.on_background_saved()
         elif isinstance(failure, SnapshotCanceledError):
             self._log.notice("Background saving stopped")
-            self._state.on_background_save_failed(was_cancelled=True)
+            self._persistence_state.on_background_save_failed(was_cancelled=True)
         else:
             self._log.warning(f"Write error saving DB on disk: {describe_failure(failure)}")
             self._log.warning("Background saving error")
-            self._state.on_background_save_failed()
+            self._persistence_state.on_background_save_failed()
         on_end(failure is None)
 
     # --- the AOF --------------------------------------------------------------------------------
 
     def start_rewrite(self) -> bool:
         """Start rewriting the AOF in the background. Return False if it can't be started."""
-        state = self._state
-        if state.run is not None:
+        state = self._persistence_state
+        if state.background_save is not None:
             return False
         try:
-            self.files.acquire_lock()
+            self.aof_files.acquire_lock()
             self._flush_aof_or_raise()
-            increment = self.files.plan_increment()
+            increment = self.aof_files.plan_new_incremental_file()
         except OSError as failure:
             self._log.warning(f"Can't rewrite append only file in background: {failure.strerror}")
             state.rewrite_stats.record_failure()
             return False
         state.rewrite_stats.count += 1
-        self.saver.begin(BackgroundSaveKind.REWRITE, partial(self._on_rewritten, increment))
+        self.background_saver.start_offset(
+            BackgroundSaveKind.REWRITE, partial(self._on_rewrite_ended, increment)
+        )
         self._log.notice("Background append only file rewriting started")
         self._machine.observers.notify(PersistenceStep.REWRITE_STARTED)
         if increment is None:
-            self._write_base()
+            self._write_aof_base()
         else:
-            self.saver.prepare(
-                increment.prepare, partial(self._switch_increment_and_write_base, increment)
+            self.background_saver.run_preparation_job(
+                increment.sync_old_and_create_files,
+                partial(self._switch_increment_and_write_base, increment),
             )
         return True
 
     def _flush_aof_or_raise(self) -> None:
         self._flush_aof(True)
-        if self._state.aof_write_error is not None:
+        if self._persistence_state.aof_write_error is not None:
             # The new base would already include the unwritten commands, so a restart would execute
             # them twice.
-            raise OSError(0, self._state.aof_write_error)
+            raise OSError(0, self._persistence_state.aof_write_error)
 
     def _switch_increment_and_write_base(self, increment: NewIncrementalAof) -> None:
         """Switch to the new increment, and start the snapshot at exactly the same point."""
-        if self._machine.keyspace.effects.depth:
+        if self._machine.keyspace.effects.nesting_depth:
             # A long-running script is only partly executed, so try again later.
-            self.saver.prepare(
-                partial(clocks.sleep, _RETRY_S),
+            self.background_saver.run_preparation_job(
+                partial(clocks.sleep, _BUSY_SCRIPT_RETRY_S),
                 partial(self._switch_increment_and_write_base, increment),
             )
             return
         self._flush_aof_or_raise()
-        self.files.switch_to_increment(increment)
-        self._write_base()
+        self.aof_files.switch_to_increment(increment)
+        self._write_aof_base()
 
-    def _write_base(self) -> None:
-        machine, config, files = self._machine, self._machine.config, self.files
+    def _write_aof_base(self) -> None:
+        machine, config, files = self._machine, self._machine.config, self.aof_files
         self._flush_aof(True)
         if not config.aof_use_rdb_preamble:
             # A base in command format has no replication offset, and replaces the files that had
             # one.
-            self._syncer.record_position(is_last=True)
+            self._syncer.record_replication_offset(is_last=True)
         self._syncer.start_background_fsync()
-        self._rewrite_start_offsets = (files.buffer.position, machine.replication.offset)
+        self._rewrite_start_offsets = (
+            files.buffer.total_appended_bytes,
+            machine.replication.offset,
+        )
         is_snapshot = config.aof_use_rdb_preamble
-        self.saver.write(
+        self.background_saver.write_snapshot_file(
             aof_base_layout(machine, is_snapshot=is_snapshot),
-            temporary_base_path(config.appenddirname, process.current_pid()),
+            temporary_aof_base_path(config.appenddirname, process.current_pid()),
             partial(files.install_base, is_snapshot=is_snapshot),
             incremental_fsync=config.aof_rewrite_incremental_fsync,
         )
-        if self._state.aof_state is AofState.WAITS_FOR_REWRITE:
+        if self._persistence_state.aof_state is AofState.WAITS_FOR_REWRITE:
             self._set_aof_recording(True)
 
-    def _on_rewritten(
+    def _on_rewrite_ended(
         self, increment: NewIncrementalAof | None, failure: BaseException | None
     ) -> None:
         if increment is not None:
-            increment.close()
+            increment.delete_unless_installed()
         if failure is None:
             self._log.notice("Background AOF rewrite terminated with success")
-            self.files.on_base_installed()
+            self.aof_files.on_base_installed()
             self._log.notice("Background AOF rewrite finished successfully")
-            self._state.on_rewritten()
+            self._persistence_state.on_aof_rewritten()
             self._machine.observers.notify(PersistenceStep.REWRITE_FINISHED)
             # The new base makes all data up to the start of the rewrite durable, regardless of
             # `appendfsync`.
-            self.files.record_synced(self._rewrite_start_offsets)
+            self.aof_files.record_synced(self._rewrite_start_offsets)
             return
         was_ordered = isinstance(failure, SnapshotCanceledError)
         if not was_ordered:
@@ -275,16 +289,16 @@ class ServerPersistence:
                 f"Write error writing append only file on disk: {describe_failure(failure)}"
             )
             self._log.warning("Background AOF rewrite terminated with error")
-        self._on_rewrite_failed(was_ordered=was_ordered)
+        self._on_rewrite_failed(was_cancelled=was_ordered)
 
-    def _on_rewrite_failed(self, *, was_ordered: bool) -> None:
-        state = self._state
-        state.on_rewrite_failed(was_cancelled=was_ordered)
+    def _on_rewrite_failed(self, *, was_cancelled: bool) -> None:
+        state = self._persistence_state
+        state.on_rewrite_failed(was_cancelled=was_cancelled)
         if state.aof_state is AofState.WAITS_FOR_REWRITE:
             # Nothing is usable yet, so the next attempt starts from scratch.
             self._set_aof_recording(False)
-            self.files.close()
-            temporary = self.files.temporary_increment_path
+            self.aof_files.close()
+            temporary = self.aof_files.temporary_increment_path
             self._log.notice(f"Removing the temp incr aof file {os.path.basename(temporary)}")
             self.disk.unlink_ignoring_errors(temporary)
             state.rewrite_stats.schedule()
@@ -292,13 +306,15 @@ class ServerPersistence:
     def _set_aof_recording(self, is_enabled: bool) -> None:
         """Start or stop collecting command effects and writing them before replies are sent."""
         effects = self._machine.keyspace.effects
-        (effects.add_consumer if is_enabled else effects.remove_consumer)(self.files.buffer)
-        self._plane.before_sending = self._syncer.before_sending if is_enabled else None
-        self._syncer.use(is_enabled)
+        (effects.add_consumer if is_enabled else effects.remove_consumer)(self.aof_files.buffer)
+        self._plane.before_sending_replies = (
+            self._syncer.flush_before_replies if is_enabled else None
+        )
+        self._syncer.set_reply_holding(is_enabled)
 
     def stop_saving(self) -> None:
         """Stop the snapshot or rewrite that is running."""
-        self.saver.stop()
+        self.background_saver.cancel_run()
 
     def flush_aof(self) -> None:
         """Write all pending data to the AOF, even if the disk blocks."""
@@ -307,48 +323,57 @@ class ServerPersistence:
     def sync_aof(self) -> bool:
         """Write and fsync the AOF; see `DataFiles.sync_aof`."""
         self._flush_aof(True)
-        files = self.files
-        if files.descriptor is not None and self._state.fsync_policy != "no":
+        files = self.aof_files
+        if (
+            files.incremental_file_descriptor is not None
+            and self._persistence_state.fsync_policy != "no"
+        ):
             try:
-                for descriptor in (*files.retired_descriptors, files.descriptor):
+                for descriptor in (
+                    *files.old_descriptors_to_sync,
+                    files.incremental_file_descriptor,
+                ):
                     files.sync_file_and_directory(descriptor)
             except OSError as failure:
                 self._machine.log.warning(f"Fail to fsync the AOF file: {failure.strerror}.")
                 return False
-        return self._state.aof_write_error is None
+        return self._persistence_state.aof_write_error is None
 
     def aof_buffer_bytes(self) -> int:
         """Return the size of the pending AOF data."""
-        return self.files.pending_bytes
+        return self.aof_files.pending_bytes
 
-    def aof_position(self) -> int:
+    def aof_total_appended_bytes(self) -> int:
         """Return the total size of all data ever added to the AOF."""
-        return self.files.buffer.position
+        return self.aof_files.buffer.total_appended_bytes
 
     def _flush_aof(self, force: bool) -> None:
-        files = self.files
-        is_open = files.descriptor is not None and self._state.aof_state is AofState.ON
-        if is_open and self._plane.before_sending is None:
+        files = self.aof_files
+        is_open = (
+            files.incremental_file_descriptor is not None
+            and self._persistence_state.aof_state is AofState.ON
+        )
+        if is_open and self._plane.before_sending_replies is None:
             self._set_aof_recording(True)
         self._syncer.flush(force)
 
     # --- switching the AOF on and off -----------------------------------------------------------
 
-    def _on_appendonly(self) -> str | None:
+    def _on_appendonly_change(self) -> str | None:
         is_enabled = self._machine.config.appendonly
-        state = self._state
+        state = self._persistence_state
         if is_enabled == (state.aof_state is not AofState.OFF):
             return None
         if not is_enabled and self._machine.config.cluster_durable:
             return "cluster-durable needs the append-only file"
         if not is_enabled:
             self.stop_aof()
-            self.files.lock.release()
+            self.aof_files.lock.release()
             return None
         if not self._is_started:
             return None  # Not running yet: the AOF is opened at startup.
         try:
-            self.files.acquire_lock()
+            self.aof_files.acquire_lock()
         except BlockingIOError as failure:
             return failure.strerror
         if state.is_rewriting:
@@ -356,18 +381,18 @@ class ServerPersistence:
                 "AOF was enabled but there is already an AOF rewriting in background. Stopping "
                 "background AOF and starting a rewrite now."
             )
-            self.saver.stop()
+            self.background_saver.cancel_run()
         state.aof_state = AofState.WAITS_FOR_REWRITE
         with contextlib.suppress(ManifestError, OSError):
-            self.files.load_manifest()
-        if state.run is not None:
+            self.aof_files.load_manifest()
+        if state.background_save is not None:
             state.rewrite_stats.schedule()
             self._log.warning(
                 "AOF was enabled but there is already another background operation. An AOF "
                 "background was scheduled to start when possible."
             )
             return None
-        if self._machine.keyspace.effects.depth:
+        if self._machine.keyspace.effects.nesting_depth:
             # Otherwise, the AOF would repeat the part of the transaction that is already in its
             # base.
             state.rewrite_stats.schedule()
@@ -383,18 +408,18 @@ class ServerPersistence:
 
     def stop_aof(self) -> None:
         """Stop writing to the AOF but keep its files, for CONFIG SET appendonly no."""
-        state = self._state
+        state = self._persistence_state
         self._flush_aof(True)
-        if self.files.descriptor is not None:
+        if self.aof_files.incremental_file_descriptor is not None:
             with contextlib.suppress(OSError):
-                self.files.sync_file_and_directory(self.files.descriptor)
+                self.aof_files.sync_file_and_directory(self.aof_files.incremental_file_descriptor)
         if state.is_rewriting:
             self._log.notice("Stopping the AOF rewrite")
-            self.saver.stop()
+            self.background_saver.cancel_run()
         state.aof_state = AofState.OFF
         state.rewrite_stats.schedule(False)
         self._set_aof_recording(False)
-        self.files.close()
+        self.aof_files.close()
         state.on_aof_synced()
 
     def restart_aof(self, snapshot: str | None) -> str | None:
@@ -403,12 +428,14 @@ class ServerPersistence:
         Return the path of the snapshot. Without a snapshot, or after a disk error, the AOF starts
         with the next successful rewrite. Until then, the old AOF stays intact on disk.
         """
-        state = self._state
+        state = self._persistence_state
         if not self._machine.config.appendonly or state.aof_state is not AofState.OFF:
             return snapshot
         if snapshot is not None:
             try:
-                snapshot = self.files.start_from_snapshot(snapshot, self.saver.close_in_background)
+                snapshot = self.aof_files.start_from_snapshot(
+                    snapshot, self.background_saver.close_file_in_background
+                )
             except OSError as failure:
                 self._log.warning(f"Cannot start the AOF with {snapshot}: {failure.strerror}")
             else:
@@ -419,34 +446,35 @@ class ServerPersistence:
             "The AOF starts with a rewrite. Writes are not durable until the rewrite has finished."
         )
         state.aof_state = AofState.WAITS_FOR_REWRITE
-        if state.run is not None or not self.start_rewrite():
+        if state.background_save is not None or not self.start_rewrite():
             state.rewrite_stats.schedule()
         return snapshot
 
     def set_shard_stream(self, stream: ShardStream | None) -> None:
         """Record the positions of a durable shard, which holds replies itself. None stops this."""
-        self.files.buffer.set_shard_stream(stream)
-        self._syncer.use(self._plane.before_sending is not None)
+        self.aof_files.buffer.set_shard_stream(stream)
+        self._syncer.set_reply_holding(self._plane.before_sending_replies is not None)
 
-    def note(self, text: bytes) -> None:
+    def write_annotation(self, text: bytes) -> None:
         """Add a durable shard's note to the AOF."""
-        self.files.buffer.note(text)
+        self.aof_files.buffer.write_annotation(text)
 
-    def _on_appendfsync(self) -> None:
+    def _on_appendfsync_change(self) -> None:
         # Data written under the old policy must be as durable as what follows.
         self._flush_aof(True)
-        self._syncer.use(self._plane.before_sending is not None)
+        self._syncer.set_reply_holding(self._plane.before_sending_replies is not None)
 
-    def _on_aof_timestamp_enabled(self) -> None:
-        buffer = self.files.buffer
-        buffer.has_timestamps = self._machine.config.aof_timestamp_enabled
+    def _on_aof_timestamp_change(self) -> None:
+        buffer = self.aof_files.buffer
+        buffer.writes_timestamps = self._machine.config.aof_timestamp_enabled
 
     # --- reloading and shutdown -------------------------------------------------------------------
 
-    def reload(self, flush: bool, save: bool, merge: bool) -> bool:
+    def reload_snapshot(self, flush: bool, save: bool, merge: bool) -> bool:
         """Save, flush and load the data for DEBUG RELOAD, blocking all clients."""
-        if save and self._state.is_saving:
-            self.saver.stop()  # The background save would overwrite the newer file.
+        if save and self._persistence_state.is_saving:
+            # The background save would overwrite the newer file.
+            self.background_saver.cancel_run()
         if save and not self._save_in_foreground():
             return False
         return self._loader.reload_blocking(
@@ -463,14 +491,14 @@ class ServerPersistence:
     def reload_aof(self) -> bool:
         """Reload the append-only file for DEBUG LOADAOF, blocking all clients."""
         self._flush_aof(True)
-        files = self.files
+        files = self.aof_files
         directory = self._machine.config.appenddirname
-        with self.saver.lock:
+        with self.background_saver.install_lock:
             is_loaded = self._loader.reload_blocking(
                 partial(load_aof, self._machine, files.manifest, directory, self.disk), True
             )
         if is_loaded:
-            self._state.on_aof_reloaded()
+            self._persistence_state.on_aof_reloaded()
         return is_loaded
 
     def prepare_shutdown(self, save: bool | None, force: bool) -> bool:
@@ -479,24 +507,27 @@ class ServerPersistence:
         `save` forces or skips a final snapshot. If it is None, a snapshot is saved if save points
         are configured.
         """
-        machine, state, log = self._machine, self._state, self._log
+        machine, state, log = self._machine, self._persistence_state, self._log
         wants_save = bool(machine.config.save) if save is None else save
         if state.is_saving:
             log.warning("A snapshot is being saved in the background. Stopping it!")
-            self.saver.stop()
+            self.background_saver.cancel_run()
         if state.aof_state is AofState.WAITS_FOR_REWRITE and not force:
             log.warning("Writing initial AOF, can't exit.")
             return False
-        if state.run is not None:
+        if state.background_save is not None:
             log.warning("The AOF is being rewritten. Stopping the rewrite.")
-            self.saver.stop()
-        if self.files.descriptor is not None:
+            self.background_saver.cancel_run()
+        if self.aof_files.incremental_file_descriptor is not None:
             log.notice("Calling fsync() on the AOF file.")
             self._flush_aof(True)
-            self._syncer.record_position(is_last=True)
+            self._syncer.record_replication_offset(is_last=True)
             try:
-                for descriptor in (*self.files.retired_descriptors, self.files.descriptor):
-                    self.files.sync_file_and_directory(descriptor)
+                for descriptor in (
+                    *self.aof_files.old_descriptors_to_sync,
+                    self.aof_files.incremental_file_descriptor,
+                ):
+                    self.aof_files.sync_file_and_directory(descriptor)
             except OSError as failure:
                 log.warning(f"Fail to fsync the AOF file: {failure.strerror}.")
             else:
@@ -510,11 +541,11 @@ class ServerPersistence:
 
     def close(self, *, flushes: bool = True) -> None:
         """Stop saving and close all files. Pass `flushes=False` to simulate a crash."""
-        self.saver.close()
+        self.background_saver.close()
         self._syncer.close()
-        if flushes and self.files.descriptor is not None:
+        if flushes and self.aof_files.incremental_file_descriptor is not None:
             self._flush_aof(True)
-            self._syncer.record_position(is_last=True)
-        self.files.close()
-        self.files.lock.release()
+            self._syncer.record_replication_offset(is_last=True)
+        self.aof_files.close()
+        self.aof_files.lock.release()
         self._snapshot_lock.release()

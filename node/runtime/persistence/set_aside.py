@@ -26,9 +26,9 @@ from .snapshots import install_snapshot, rdb_layout, write_file
 _DIRECTORY: Final = "set-aside"
 _CHUNK_BYTES: Final = 64 * 1024
 #: Older versions didn't put the number of keys in the name.
-_SNAPSHOT_NAME: Final = re.compile(r"[0-9T.-]{1,32}Z(-[0-9]{1,20}-keys?)?\.rdb")
+_SNAPSHOT_NAME_PATTERN: Final = re.compile(r"[0-9T.-]{1,32}Z(-[0-9]{1,20}-keys?)?\.rdb")
 #: A partial file left by a crash is overwritten by the next attempt.
-_PARTIAL_PATH: Final = os.path.join(_DIRECTORY, "partial.tmp")
+_TEMPORARY_FILE_PATH: Final = os.path.join(_DIRECTORY, "partial.tmp")
 
 
 class SetAsideFiles:
@@ -55,8 +55,8 @@ class SetAsideFiles:
         chunks = encode_dataset(
             machine.keyspace, rdb_layout(machine, is_partial=True), slot_filter, keys=keys
         )
-        write_file(disk, _PARTIAL_PATH, chunks, incremental_fsync=True)
-        install_snapshot(disk, path, _PARTIAL_PATH)
+        write_file(disk, _TEMPORARY_FILE_PATH, chunks, incremental_fsync=True)
+        install_snapshot(disk, path, _TEMPORARY_FILE_PATH)
         machine.observers.notify(PersistenceStep.KEYS_SET_ASIDE)
         return path
 
@@ -77,9 +77,9 @@ class SetAsideFiles:
             raise LookupError(offset) from failure
 
     def _aof_entries(self) -> Iterator[list[bytes]]:
-        for increment in list(self._aof.manifest.increments):
+        for increment in list(self._aof.manifest.incremental_files):
             reader = AofReader(with_annotations=True)
-            with files.open_for_reading(self._aof.path(increment.name)) as file:
+            with files.open_for_reading(self._aof.path_in_aof_directory(increment.name)) as file:
                 while chunk := file.read(_CHUNK_BYTES):
                     yield from reader.feed(chunk)
             while entries := reader.finish():
@@ -98,7 +98,9 @@ class SetAsideFiles:
         if not self._files_may_exist:
             return []
         try:
-            names = sorted(filter(_SNAPSHOT_NAME.fullmatch, files.list_directory(_DIRECTORY)))
+            names = sorted(
+                filter(_SNAPSHOT_NAME_PATTERN.fullmatch, files.list_directory(_DIRECTORY))
+            )
         except OSError as failure:
             # After another error, such as too many open files, the next call tries again.
             self._files_may_exist = not isinstance(failure, FileNotFoundError)
@@ -106,7 +108,7 @@ class SetAsideFiles:
         self._files_may_exist = bool(names)
         return [os.path.join(_DIRECTORY, name) for name in names]
 
-    def sizes(self) -> list[int]:
+    def file_sizes(self) -> list[int]:
         """Return the size in bytes of each snapshot that still exists."""
         sizes = []
         for path in self.paths():
@@ -121,12 +123,14 @@ def _count_keys(
     keyspace: Keyspace, slots: Collection[int] | None, keys: Collection[bytes] | None
 ) -> int:
     """Return the number of keys that match both filters."""
-    databases = (*keyspace.existing_databases(), *keyspace.staged_databases)
+    databases = (*keyspace.existing_databases(), *keyspace.import_staging_databases)
     if keys is not None:
         matching_keys = (key for key in keys if slots is None or key_slot(key) in slots)
-        return sum(each.stored(key) is not None for key in matching_keys for each in databases)
+        return sum(
+            each.get_even_if_expired(key) is not None for key in matching_keys for each in databases
+        )
     return sum(
-        each.keys_in_slot(slot)
+        each.count_keys_in_slot(slot)
         for each in databases
         for slot in each.non_empty_slots()
         if slots is None or slot in slots

@@ -35,14 +35,14 @@ def snapshot_metadata(machine: Machine, *, is_aof_base: bool = False) -> RdbMeta
     cluster = machine.cluster
     return RdbMetadata(
         created_s=machine.clock.now_ms // 1000,
-        used_memory_bytes=machine.parts.call(measure_memory_usage).total,
+        used_memory_bytes=machine.parts.call_with_parts(measure_memory_usage).total,
         replication_id=identity,
         replication_offset=offset,
         replication_database=database,
         is_aof_base=is_aof_base,
         node_id=node_id_of(machine),
         shard_records=None if cluster is None else machine.parts[ShardLinks].shard_records(),
-        history=None if record is None else record.encode(),
+        data_history=None if record is None else record.encode(),
     )
 
 
@@ -60,11 +60,11 @@ def rdb_layout(
     """
     config, metadata = machine.config, snapshot_metadata(machine, is_aof_base=is_aof_base)
     return RdbLayout(
-        evolve(metadata, replication_id=None, history=None) if is_partial else metadata,
+        evolve(metadata, replication_id=None, data_history=None) if is_partial else metadata,
         dialect=dialect or RdbDialect(config.rdb_dialect),
         compress=config.rdbcompression,
         checksum=config.rdbchecksum,
-        functions=machine.functions.sources() if has_functions else (),
+        functions=machine.functions.library_sources() if has_functions else (),
     )
 
 
@@ -75,7 +75,9 @@ def aof_base_layout(machine: Machine, *, is_snapshot: bool) -> SnapshotLayout:
     has_time = machine.config.aof_timestamp_enabled
     preamble = timestamp_line(machine.clock.now_ms // 1000) if has_time else b""
     record = machine.replication.history_record()
-    return CommandLayout(machine.functions.sources(), preamble, record.line() if record else b"")
+    return CommandLayout(
+        machine.functions.library_sources(), preamble, record.encode_aof_line() if record else b""
+    )
 
 
 def snapshot_chunks(machine: Machine, *, is_aof_base: bool = False) -> Iterator[bytes]:
@@ -131,12 +133,12 @@ def temporary_snapshot_path(path: str, pid: int | str) -> str:
     return os.path.join(os.path.dirname(path), f"temp-{pid}.rdb")
 
 
-def temporary_transfer_path(path: str, pid: int | str) -> str:
+def temporary_full_sync_path(path: str, pid: int | str) -> str:
     """Return the temporary path for a snapshot received from a primary, next to `path`."""
     return os.path.join(os.path.dirname(path), f"temp-replica-{pid}.rdb")
 
 
-def temporary_base_path(directory: str, pid: int | str) -> str:
+def temporary_aof_base_path(directory: str, pid: int | str) -> str:
     """Return the path for an unfinished base file, next to the AOF `directory`."""
     return os.path.join(os.path.dirname(directory), f"temp-rewriteaof-bg-{pid}.aof")
 

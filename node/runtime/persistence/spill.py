@@ -44,17 +44,17 @@ class SpillFiles:
         self._machine, self._disk, self._close = machine, disk, close
         #: A weak reference to the current file. Only the functions that read its blocks keep it
         #: alive.
-        self._current: Callable[[], _SpillFile | None] = lambda: None
-        self._warned_ms = 0
+        self._current_file_weakref: Callable[[], _SpillFile | None] = lambda: None
+        self._last_warning_ms = 0
 
     def __call__(self, block: bytes) -> Callable[[], bytes] | None:
-        file = self._current()
+        file = self._current_file_weakref()
         try:
             if file is None or file.size_bytes >= _FILE_MAX_BYTES:
                 file = self._create()
             self._disk.write_all(file.descriptor, block)
         except OSError as failure:
-            self._current = lambda: None
+            self._current_file_weakref = lambda: None
             self._warn(failure)
             return None
         file.size_bytes += len(block)
@@ -65,13 +65,13 @@ class SpillFiles:
         file = _SpillFile(self._disk.create(path, 0o600))
         weakref.finalize(file, self._close, file.descriptor)
         self._disk.unlink(path)
-        self._current = weakref.ref(file)
+        self._current_file_weakref = weakref.ref(file)
         return file
 
     def _warn(self, failure: OSError) -> None:
         now_ms = self._machine.clock.now_ms
-        if abs(now_ms - self._warned_ms) > _WARN_EVERY_MS:
-            self._warned_ms = now_ms
+        if abs(now_ms - self._last_warning_ms) > _WARN_EVERY_MS:
+            self._last_warning_ms = now_ms
             self._machine.log.warning(
                 f"Cannot write a temporary file: {failure.strerror}. Data that is buffered for a "
                 "snapshot or a replica stays in memory, even above maxmemory, until there is "

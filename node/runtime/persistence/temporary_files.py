@@ -13,10 +13,10 @@ from ...machine import Machine
 from ...platforms import files, process
 from ..system.disk import Disk, temporary_path
 from .snapshots import (
-    temporary_base_path,
+    temporary_aof_base_path,
+    temporary_full_sync_path,
     temporary_snapshot_path,
     temporary_spill_path,
-    temporary_transfer_path,
 )
 
 #: The placeholder for a process ID in a pattern; no path contains it.
@@ -36,8 +36,8 @@ def _temporary_file_patterns(machine: Machine) -> Iterator[str]:
     config, file = machine.config, machine.process.config_file
     yield temporary_snapshot_path(config.dbfilename, _PID_WILDCARD)
     yield temporary_spill_path(config.dbfilename, _PID_WILDCARD)
-    yield temporary_transfer_path(config.dbfilename, _PID_WILDCARD)
-    yield temporary_base_path(config.appenddirname, _PID_WILDCARD)
+    yield temporary_full_sync_path(config.dbfilename, _PID_WILDCARD)
+    yield temporary_aof_base_path(config.appenddirname, _PID_WILDCARD)
     replaced = [config.cluster_config_file, config.aclfile, "" if file is None else file.path]
     yield from (temporary_path(path, _PID_WILDCARD) for path in replaced if path)
 

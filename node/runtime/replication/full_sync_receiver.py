@@ -15,7 +15,7 @@ from typing import Final, NoReturn
 import trio
 
 from ....gossip.commands import Failover
-from ....slots.history import History, covers, history_up_to
+from ....slots.history import History, history_up_to, includes_all_writes
 from ...data.keyspace import Keyspace
 from ...dispatch.context import NodeContext
 from ...extensions.declaring import declared_flags
@@ -32,17 +32,17 @@ from ...scripting.functions import Functions
 from ..clients.dataplane import DataPlane
 from ..persistence.pacing import compress_loaded_values
 from ..persistence.persistence import ServerPersistence
-from ..persistence.snapshots import temporary_transfer_path
+from ..persistence.snapshots import temporary_full_sync_path
 from ..system.log import RedisLog
 
 _CHUNK_BYTES: Final = 64 * 1024
 _POLL_INTERVAL_S: Final = 0.1
-_FREE_TIME_SLICE_S: Final = 0.002
+_FREE_OLD_DATA_SLICE_S: Final = 0.002
 #: The longest pause for compression after each piece from the socket. The primary drops a replica
 #: that stops reading.
 _COMPRESSION_PAUSE_MAX_S: Final = 0.05
 #: Snapshots up to this size are validated by parsing them before the old data is deleted.
-_SMALL_SNAPSHOT_BYTES: Final = 64 * 1024
+_PREVALIDATE_SNAPSHOT_MAX_BYTES: Final = 64 * 1024
 
 
 class FullSyncReceiver:
@@ -65,7 +65,7 @@ class FullSyncReceiver:
         Raise LinkError or OSError on failure.
         """
         machine, replication = self._machine, self._machine.replication
-        replication.figures.reset_sync_progress(transfer.total_bytes or 0)
+        replication.stats.reset_sync_progress(transfer.total_bytes or 0)
         size = "streamed" if transfer.total_bytes is None else f"{transfer.total_bytes} bytes"
         load_mode = machine.config.repl_diskless_load
         is_empty = not any(each.key_count() for each in machine.keyspace.existing_databases())
@@ -74,9 +74,9 @@ class FullSyncReceiver:
             f"MASTER <-> REPLICA sync: receiving {size} from master to "
             f"{'parser' if is_direct else 'disk'}"
         )
-        chunks = _SnapshotChunks(transfer, self._count_received_bytes(receive))
+        chunks = _SnapshotChunks(transfer, self._wrap_with_byte_counter(receive))
         rdb_path = machine.config.dbfilename
-        path = temporary_transfer_path(rdb_path, process.current_pid())
+        path = temporary_full_sync_path(rdb_path, process.current_pid())
         try:
             if is_direct:
                 # The append-only file starts with the snapshot, so it is also needed on disk.
@@ -88,12 +88,13 @@ class FullSyncReceiver:
                 self._validate_small_snapshot(path, resync)
                 self.is_snapshot_on_disk = True
                 # Clients are still served from the old data during the fsync.
-                file = path if await self._make_durable(path, size_bytes) else None
+                file = path if await self._truncate_and_fsync(path, size_bytes) else None
                 source = _read_file_chunks(path)
             # A member of a durable shard needs its old data for elections until the snapshot is
             # complete.
             keeps_old_data = load_mode == "swapdb" or (
-                machine.replication.member is not None and self._has_memory_for_two_datasets()
+                machine.replication.durable_hooks is not None
+                and self._has_memory_for_two_datasets()
             )
             load = self._load_and_swap if keeps_old_data else self._load_in_place
             async with aclosing(source) as parts:
@@ -120,7 +121,7 @@ class FullSyncReceiver:
             with self._translate_disk_errors():
                 descriptor = disk.create(path)
         try:
-            async with aclosing(chunks.all()) as parts:
+            async with aclosing(chunks.iter_chunks()) as parts:
                 async for chunk in parts:
                     if descriptor is not None:
                         # Write synchronously. Writing to the page cache is about as fast as handing
@@ -139,8 +140,8 @@ class FullSyncReceiver:
             yield
         except OSError as failure:
             cluster = self._machine.cluster
-            if cluster is not None and cluster.guard is not None:
-                cluster.guard.on_disk_error(failure)
+            if cluster is not None and cluster.data_guard is not None:
+                cluster.data_guard.on_disk_error(failure)
             raise LinkError(
                 f"Cannot write the snapshot received from master: {failure.strerror}"
             ) from None
@@ -157,7 +158,7 @@ class FullSyncReceiver:
             check.finish()
         return size_bytes
 
-    async def _make_durable(self, path: str, size_bytes: int) -> bool:
+    async def _truncate_and_fsync(self, path: str, size_bytes: int) -> bool:
         """Truncate the file to the snapshot, and sync it to disk."""
         disk = self._disk
 
@@ -198,14 +199,14 @@ class FullSyncReceiver:
                 f"Cannot rename the snapshot received from master to {rdb_path}: {failure.strerror}"
             )
 
-    def _count_received_bytes(
+    def _wrap_with_byte_counter(
         self, receive: Callable[[], Awaitable[bytes]]
     ) -> Callable[[], Awaitable[bytes]]:
-        stats, clock = self._machine.replication.figures, self._machine.clock
+        stats, clock = self._machine.replication.stats, self._machine.clock
 
         async def receive_counted() -> bytes:
             chunk = await receive()
-            stats.record_received(len(chunk), clock.steady_ms)
+            stats.record_full_sync_received(len(chunk), clock.unfrozen_now_ms)
             return chunk
 
         return receive_counted
@@ -216,7 +217,7 @@ class FullSyncReceiver:
         The old data still exists at this point, and must not be deleted for such a snapshot.
         """
         machine = self._machine
-        if files.size_of(path) > _SMALL_SNAPSHOT_BYTES:
+        if files.size_of(path) > _PREVALIDATE_SNAPSHOT_MAX_BYTES:
             return
         probe = Keyspace(machine.keyspace.database_count, False, machine.clock, machine.rng)
         with files.open_for_reading(path) as file, _translate_corruption_errors():
@@ -234,28 +235,31 @@ class FullSyncReceiver:
         data belongs to another shard.
         """
         machine, cluster = self._machine, self._machine.cluster
-        if cluster is None or machine.replication.member is not None:
+        if cluster is None or machine.replication.durable_hooks is not None:
             return False
-        if covers(self._source_history(resync), machine.replication.lineage.history):
+        if includes_all_writes(self._primary_history(resync), machine.replication.lineage.history):
             return False
         # A node that can set its keys aside only takes over if it is at least as far in the stream.
         should_fail_over = (
-            cluster.offset() >= resync.offset and not machine.config.cluster_replica_no_failover
+            cluster.replication_offset() >= resync.offset
+            and not machine.config.cluster_replica_no_failover
         )
         return (
             machine.config.cluster_refuse_empty_primary
-            and (should_fail_over or cluster.guard is None)
+            and (should_fail_over or cluster.data_guard is None)
             and cluster.has_keys_of_primary()
             and (machine.replication.is_synced or not cluster.has_previous_primary_data)
-            and machine.replication.ids.identity != resync.identity
+            and machine.replication.ids.replid != resync.replid
         )
 
-    def _source_history(self, resync: FullResync) -> History:
-        return history_up_to(self._machine.replication.source_lineage(resync), resync.offset)
+    def _primary_history(self, resync: FullResync) -> History:
+        return history_up_to(
+            self._machine.replication.sending_primary_lineage(resync), resync.offset
+        )
 
     async def _set_aside_old_data(self, resync: FullResync) -> None:
         """Set aside the writes that the primary doesn't have. Raises LinkError if that fails."""
-        guard = None if self._machine.cluster is None else self._machine.cluster.guard
+        guard = None if self._machine.cluster is None else self._machine.cluster.data_guard
         if guard is None:
             return
         with trio.move_on_after(self._machine.config.cluster_node_timeout / 1000):
@@ -264,7 +268,7 @@ class FullSyncReceiver:
         # This node may have been promoted in the meantime.
         await trio.lowlevel.checkpoint_if_cancelled()
         reason = "a full sync is about to replace them"
-        if not guard.prepare_discard(reason, source=self._source_history(resync)):
+        if not guard.prepare_to_discard_keys(reason, source=self._primary_history(resync)):
             raise LinkError("The full sync is postponed until the old data can be set aside.")
 
     def _reject_empty_primary(self, resync: FullResync) -> NoReturn:
@@ -272,7 +276,7 @@ class FullSyncReceiver:
         if cluster is not None and not self._machine.config.cluster_replica_no_failover:
             # This replica won't sync, so it can't catch up with the primary. If it waited for that,
             # each attempt would only pause the primary's writes again.
-            cluster.command(Failover(empty_at_offset=resync.offset))
+            cluster.run_command(Failover(primary_empty_at_offset=resync.offset))
         raise LinkError(
             "The primary has restarted without its data. This replica keeps its own data and "
             "requests a failover (unless cluster-replica-no-failover is set). To replicate the "
@@ -291,7 +295,7 @@ class FullSyncReceiver:
             flags_of=declared_flags,
         )
         options = ReadOptions(
-            limits=machine.keyspace.limits,
+            collection_limits=machine.keyspace.limits,
             # A complete snapshot on disk has already been checked.
             check_checksum=machine.config.rdbchecksum and not self.is_snapshot_on_disk,
             database_count=keyspace.database_count,
@@ -306,10 +310,10 @@ class FullSyncReceiver:
         await self._set_aside_old_data(resync)
         self._log.notice("MASTER <-> REPLICA sync: Flushing old data")
         self._stop_persistence()
-        if machine.replication.member is not None:
-            machine.replication.member.on_data_flushed()
+        if machine.replication.durable_hooks is not None:
+            machine.replication.durable_hooks.on_data_flushed()
         self._clear_data()
-        machine.loading.begin(total_bytes, "primary")
+        machine.loading.start_offset(total_bytes, "primary")
         try:
             sink, file = await self._load(chunks, machine.keyspace, machine.functions, file)
         except BaseException:
@@ -321,11 +325,11 @@ class FullSyncReceiver:
     async def _free_old_data(self) -> None:
         """Free the old data first, so that the node doesn't need memory for both datasets."""
         machine = self._machine
-        garbage, started_s = machine.parts[NodeContext].garbage, trio.current_time()
-        while garbage.is_busy or machine.snapshots.current is not None:
+        garbage, started_s = machine.parts[NodeContext].lazy_free, trio.current_time()
+        while garbage.is_busy or machine.snapshots.current_snapshot is not None:
             # Don't yield right away, so that loading a small snapshot is invisible to clients.
             machine.chores.run_next()
-            if trio.current_time() - started_s >= _FREE_TIME_SLICE_S:
+            if trio.current_time() - started_s >= _FREE_OLD_DATA_SLICE_S:
                 await trio.lowlevel.checkpoint()
                 started_s = trio.current_time()
 
@@ -335,13 +339,13 @@ class FullSyncReceiver:
         """Like `_load_in_place`, but keep the old data until the snapshot is fully loaded."""
         machine = self._machine
         live_keyspace = machine.keyspace
-        member = machine.replication.member
-        if resync.identity == machine.replication.ids.identity or member is not None:
-            machine.loading.start_async(total_bytes)
+        member = machine.replication.durable_hooks
+        if resync.replid == machine.replication.ids.replid or member is not None:
+            machine.loading.begin_async_loading(total_bytes)
         else:
             # The old data has a different replication history, so it must not be served as the
             # primary's.
-            machine.loading.begin(total_bytes, "primary")
+            machine.loading.start_offset(total_bytes, "primary")
         if old_mib := live_keyspace.budget.used_bytes >> 20:
             reason = (
                 "repl-diskless-load is swapdb"
@@ -354,7 +358,7 @@ class FullSyncReceiver:
                 "maxmemory."
             )
         new_keyspace = Keyspace(
-            live_keyspace.database_count, live_keyspace.clustered, machine.clock, machine.rng
+            live_keyspace.database_count, live_keyspace.is_cluster_mode, machine.clock, machine.rng
         )
         new_keyspace.copy_access_metric_from(live_keyspace)
         functions = machine.functions.new_staging_set()
@@ -367,7 +371,7 @@ class FullSyncReceiver:
         except BaseException:
             # A keyspace contains reference cycles, so dropping it doesn't free its keys.
             for database in new_keyspace.existing_databases():
-                machine.parts[NodeContext].garbage.take(database.clear())
+                machine.parts[NodeContext].lazy_free.enqueue_removed_keys(database.clear())
             raise
         self._stop_persistence()
         self._clear_databases()
@@ -400,12 +404,12 @@ class FullSyncReceiver:
                     await compress_loaded_values(
                         context, math.inf if self.is_snapshot_on_disk else _COMPRESSION_PAUSE_MAX_S
                     )
-                    await self._yield_and_delay(
+                    await self._yield_with_key_load_delay(
                         sink.loaded_count - loaded_before, is_last=reader.is_done
                     )
             reader.finish()
             if file is not None and not self.is_snapshot_on_disk:
-                is_durable = await self._make_durable(file, reader.consumed_bytes)
+                is_durable = await self._truncate_and_fsync(file, reader.consumed_bytes)
                 file = file if is_durable else None
         except CorruptSnapshotError as failure:
             raise _corrupt_snapshot_error(failure) from None
@@ -433,7 +437,7 @@ class FullSyncReceiver:
         # Do this before clients can write, because the old AOF is older than the snapshot.
         return self._persistence.restart_aof(file)
 
-    async def _yield_and_delay(self, keys: int, *, is_last: bool) -> None:
+    async def _yield_with_key_load_delay(self, keys: int, *, is_last: bool) -> None:
         """Let other tasks run, and apply `key-load-delay` (for tests), which may change anytime."""
         if not is_last:
             # The last chunk doesn't yield, so a small snapshot loads without clients seeing an
@@ -460,9 +464,9 @@ class FullSyncReceiver:
     def _clear_databases(self) -> None:
         machine = self._machine
         machine.replication.on_data_dropped()
-        garbage = machine.parts[NodeContext].garbage
+        garbage = machine.parts[NodeContext].lazy_free
         for database in machine.keyspace.existing_databases():
-            garbage.take(database.clear())
+            garbage.enqueue_removed_keys(database.clear())
         machine.keyspace.effects.record_flush(-1)
         machine.keyspace.effects.deliver()
 
@@ -491,19 +495,19 @@ class _SnapshotChunks:
 
     def __init__(self, transfer: SnapshotFraming, receive: Callable[[], Awaitable[bytes]]) -> None:
         self._remaining_bytes = transfer.total_bytes
-        self._eof_mark = transfer.mark
+        self._eof_mark = transfer.eof_mark
         self._receive = receive
-        self._tail = b""
+        self._possible_eof_mark_prefix = b""
         self._is_complete = False
         #: The input after the snapshot.
         self.trailing_input = b""
 
-    async def all(self) -> AsyncGenerator[bytes, None]:
+    async def iter_chunks(self) -> AsyncGenerator[bytes, None]:
         """Yield the remaining chunks."""
         while not self._is_complete:
             chunk = await self._receive()
             chunk = (
-                self._cut_at_mark(chunk)
+                self._cut_at_eof_mark(chunk)
                 if self._remaining_bytes is None
                 else self._cut_at_length(chunk)
             )
@@ -519,13 +523,13 @@ class _SnapshotChunks:
             self.trailing_input = chunk[len(taken) :]
         return taken
 
-    def _cut_at_mark(self, chunk: bytes) -> bytes:
-        data = self._tail + chunk
+    def _cut_at_eof_mark(self, chunk: bytes) -> bytes:
+        data = self._possible_eof_mark_prefix + chunk
         index = data.find(self._eof_mark)
         if index >= 0:
             self._is_complete = True
             self.trailing_input = data[index + EOF_MARK_BYTES :]
             return data[:index]
         keep = min(len(data), EOF_MARK_BYTES - 1)
-        self._tail = data[len(data) - keep :]
+        self._possible_eof_mark_prefix = data[len(data) - keep :]
         return data[: len(data) - keep]

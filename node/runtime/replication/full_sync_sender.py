@@ -30,7 +30,7 @@ _CHUNK_BYTES: Final = 256 * 1024
 _UNSENT_BYTES_MAX: Final = 1024 * 1024
 _DRAIN_POLL_INTERVAL_S: Final = 0.005
 _CATCH_UP_PAUSE_S: Final = 0.001
-_RETRY_S: Final = 0.05
+_SNAPSHOT_DUE_POLL_INTERVAL_S: Final = 0.05
 
 
 class FullSyncSender:
@@ -41,13 +41,13 @@ class FullSyncSender:
         self._machine = plane.machine
         self._replication = plane.machine.replication
         self._log = log
-        self._persistence, self._saver = persistence, persistence.saver
+        self._persistence, self._saver = persistence, persistence.background_saver
         self._nursery: trio.Nursery | None = None
         #: Set when the running snapshot has more data or has ended.
-        self._progress = trio.Event()
+        self._snapshot_progress_event = trio.Event()
         self._snapshot_requested = trio.Event()
 
-    def send_snapshots(self) -> None:
+    def request_snapshot(self) -> None:
         """Notify the sender that a replica is waiting for a snapshot."""
         self._snapshot_requested.set()
 
@@ -61,11 +61,11 @@ class FullSyncSender:
         """Send snapshots until cancelled."""
         async with trio.open_nursery() as self._nursery:
             try:
-                await self._send_on_request()
+                await self._serve_snapshot_requests()
             finally:
                 self._nursery = None
 
-    async def _send_on_request(self) -> None:
+    async def _serve_snapshot_requests(self) -> None:
         while True:
             await self._snapshot_requested.wait()
             self._snapshot_requested = trio.Event()
@@ -73,7 +73,7 @@ class FullSyncSender:
                 if self._is_snapshot_due():
                     await self._run_full_sync()
                 else:
-                    await trio.sleep(_RETRY_S)
+                    await trio.sleep(_SNAPSHOT_DUE_POLL_INTERVAL_S)
 
     def send_spooled_stream(self, peer: ConnectedReplica) -> None:
         """Send a replica the buffered stream, as fast as the replica can read it."""
@@ -89,15 +89,19 @@ class FullSyncSender:
             has_capacity = _unsent_bytes(peer) <= _UNSENT_BYTES_MAX
             try:
                 if has_capacity:
-                    peer.catch_up()
+                    peer.send_spooled_chunks()
             except OSError as failure:
                 self._log.warning(f"SYNC failed. Can't read the stream: {failure.strerror}")
                 self._disconnect_replicas([peer])
             # If the replica falls behind again from here on, a new task takes over.
             is_behind = peer.has_spooled_stream
-            self._plane.flush_awake()
+            self._plane.flush_woken_clients()
             # Poll a stalled replica less and less often.
-            pause_s = 0 if has_capacity else min(max(_CATCH_UP_PAUSE_S, 1.1 * pause_s), _RETRY_S)
+            pause_s = (
+                0
+                if has_capacity
+                else min(max(_CATCH_UP_PAUSE_S, 1.1 * pause_s), _SNAPSHOT_DUE_POLL_INTERVAL_S)
+            )
             await trio.sleep(pause_s)
 
     def _waiting_replicas(self) -> list[ConnectedReplica]:
@@ -120,35 +124,35 @@ class FullSyncSender:
         # A filtered snapshot, or one in a different dialect, must not replace the RDB file on disk.
         is_special = (
             peers[0].wants_snapshot_without_keys
-            or self._dialect_for(peers[0]) is not self._own_dialect
+            or self._rdb_dialect_for(peers[0]) is not self._own_rdb_dialect
         )
         prefers_diskless = self._machine.config.repl_diskless_sync or is_special
         return prefers_diskless and all(peer.supports_eof for peer in peers)
 
     @property
-    def _own_dialect(self) -> RdbDialect:
+    def _own_rdb_dialect(self) -> RdbDialect:
         return RdbDialect(self._machine.config.rdb_dialect)
 
-    def _dialect_for(self, peer: ConnectedReplica) -> RdbDialect:
+    def _rdb_dialect_for(self, peer: ConnectedReplica) -> RdbDialect:
         """Return the RDB dialect that a replica can read."""
         if peer.needs_valkey_format:
             return RdbDialect.VALKEY
-        return self._own_dialect if peer.supports_slot_marks else RdbDialect.REDIS
+        return self._own_rdb_dialect if peer.supports_slot_migration_state else RdbDialect.REDIS
 
     def _is_snapshot_due(self) -> bool:
-        if not self._machine.persistence.is_idle:
+        if not self._machine.persistence.can_start_background_save:
             return False
         config, waiting = self._machine.config, self._next_replica_group()
         # Skip the delay for members of a durable shard, which is under-replicated until they are in
         # sync.
-        if not self._is_diskless(waiting) or any(peer.member_id for peer in waiting):
+        if not self._is_diskless(waiting) or any(peer.durable_member_id for peer in waiting):
             return True
         max_replicas = config.repl_diskless_sync_max_replicas
         if max_replicas and len(waiting) >= max_replicas:
             return True
         clock = self._machine.clock
         since_ms = min(peer.waiting_for_snapshot_since_ms for peer in waiting)
-        waited_ms = clock.unix_time_us() // 1000 - clock.shift_ms - since_ms
+        waited_ms = clock.unix_time_us() // 1000 - clock.test_time_shift_ms - since_ms
         return waited_ms >= config.repl_diskless_sync_delay * 1000
 
     async def _run_full_sync(self) -> None:
@@ -157,11 +161,11 @@ class FullSyncSender:
         where = "replicas sockets" if is_diskless else "disk"
         self._log.notice(f"Starting BGSAVE for SYNC with target: {where}")
         # No command may run between this point and the start of the snapshot.
-        self._replication.start_snapshot(peers, self._machine.snapshots.spill)
+        self._replication.start_snapshot(peers, self._machine.snapshots.spill_to_disk)
         if is_diskless:
             is_complete = await self._send_diskless(peers)
-        elif is_complete := await self._write_file(peers):
-            await self._send_file(peers)
+        elif is_complete := await self._save_snapshot_file(peers):
+            await self._send_snapshot_file(peers)
         if not is_complete:
             self._log.warning("Background transfer terminated with an error")
             self._disconnect_replicas(peers)
@@ -170,20 +174,20 @@ class FullSyncSender:
         machine, reader = self._machine, peers[0]
         mark = b"%040x" % machine.rng.getrandbits(160)
         layout = rdb_layout(
-            machine, dialect=self._dialect_for(reader), has_functions=reader.wants_functions
+            machine, dialect=self._rdb_dialect_for(reader), has_functions=reader.wants_functions
         )
         for peer in peers:
             peer.state = ReplicaState.STREAMING_SNAPSHOT
         self._log.notice("Background RDB transfer started")
         if reader.wants_snapshot_without_keys:
             empty = Keyspace(1, False, machine.clock, machine.rng)
-            await self._send(
+            await self._send_chunk(
                 peers, b"$EOF:%b\r\n%b" % (mark, b"".join(encode_dataset(empty, layout)))
             )
         elif not await self._send_snapshot(peers, layout, mark):
             return False
-        await self._send(peers, mark)
-        self._finish(peers)
+        await self._send_chunk(peers, mark)
+        self._finish_full_sync(peers)
         return True
 
     async def _send_snapshot(
@@ -193,51 +197,51 @@ class FullSyncSender:
 
         def on_step() -> None:
             if snapshot.has_batch(_CHUNK_BYTES):
-                self._progress.set()
+                self._snapshot_progress_event.set()
 
         def on_end(failure: BaseException | None) -> None:
             state.record_background_save_end()
-            self._progress.set()
+            self._snapshot_progress_event.set()
 
-        self._saver.begin(BackgroundSaveKind.SNAPSHOT, on_end, feeds_replicas=True)
-        run, snapshot = state.run, self._saver.stream_snapshot(layout, on_step)
+        self._saver.start_offset(BackgroundSaveKind.SNAPSHOT, on_end, feeds_replicas=True)
+        run, snapshot = state.background_save, self._saver.stream_snapshot(layout, on_step)
         try:
-            await self._send(peers, b"$EOF:%b\r\n" % mark)
+            await self._send_chunk(peers, b"$EOF:%b\r\n" % mark)
             while self._connected_replicas(peers) and not (
-                snapshot.is_complete or snapshot.is_aborted
+                snapshot.is_fully_read or snapshot.is_aborted
             ):
                 if chunk := snapshot.take_batch(_CHUNK_BYTES):
                     self._machine.snapshots.wake()
-                    await self._send(peers, chunk, snapshot)
+                    await self._send_chunk(peers, chunk, snapshot)
                 else:
                     await self._await_progress()
         finally:
-            if state.run is run:
-                self._saver.stop()
+            if state.background_save is run:
+                self._saver.cancel_run()
         if snapshot.failure is not None:
             self._log.warning(f"Can't create the snapshot: {describe_failure(snapshot.failure)}")
         elif not (count := len(self._connected_replicas(peers))):
             self._log.warning("Diskless rdb transfer, last replica dropped, stopping the snapshot.")
-        elif snapshot.is_complete:
+        elif snapshot.is_fully_read:
             self._log.notice(f"Diskless rdb transfer, done, {count} replicas still up.")
-        return snapshot.is_complete
+        return snapshot.is_fully_read
 
     async def _await_progress(self) -> None:
         """Wait for snapshot progress, with a timeout so that lost replicas are detected."""
-        self._progress = trio.Event()
-        with trio.move_on_after(_RETRY_S):
-            await self._progress.wait()
+        self._snapshot_progress_event = trio.Event()
+        with trio.move_on_after(_SNAPSHOT_DUE_POLL_INTERVAL_S):
+            await self._snapshot_progress_event.wait()
 
-    async def _write_file(self, peers: list[ConnectedReplica]) -> bool:
+    async def _save_snapshot_file(self, peers: list[ConnectedReplica]) -> bool:
         """Save a snapshot and return whether it succeeded. Stop early if it's no longer needed."""
         results: list[bool] = []
 
         def on_end(is_saved: bool) -> None:
             results.append(is_saved)
-            self._progress.set()
+            self._snapshot_progress_event.set()
 
         self._persistence.save_in_background(on_end)
-        self._plane.flush_awake()
+        self._plane.flush_woken_clients()
         while not results:
             if (
                 self._connected_replicas(peers)
@@ -247,12 +251,12 @@ class FullSyncSender:
                 await self._await_progress()
             else:
                 self._log.notice("Stopping the snapshot: no replica is waiting for it")
-                self._saver.stop()
+                self._saver.cancel_run()
         return results[0]
 
     # --- sending --------------------------------------------------------------------------------
 
-    async def _send_file(self, peers: list[ConnectedReplica]) -> None:
+    async def _send_snapshot_file(self, peers: list[ConnectedReplica]) -> None:
         path = self._machine.config.dbfilename
         try:
             # Blocking reads are fine, since the file was just written and is in the page cache.
@@ -260,16 +264,16 @@ class FullSyncSender:
                 size = files.open_file_size(file.fileno())
                 for peer in peers:
                     peer.state = ReplicaState.SENDING_SNAPSHOT_FILE
-                await self._send(peers, b"$%d\r\n" % size)
+                await self._send_chunk(peers, b"$%d\r\n" % size)
                 while chunk := file.read(_CHUNK_BYTES):
-                    await self._send(peers, chunk)
+                    await self._send_chunk(peers, chunk)
         except OSError as failure:
             self._log.warning(f"SYNC failed. Can't open the snapshot: {failure.strerror}")
             self._disconnect_replicas(peers)
             return
-        self._finish(peers)
+        self._finish_full_sync(peers)
 
-    def _finish(self, peers: list[ConnectedReplica]) -> None:
+    def _finish_full_sync(self, peers: list[ConnectedReplica]) -> None:
         assert self._nursery is not None
         for peer in self._connected_replicas(peers):
             if peer.is_rdb_only:
@@ -279,29 +283,29 @@ class FullSyncSender:
             # Before that, it may not be ready to read, or may be unable to find the snapshot's end
             # marker.
             peer.state = ReplicaState.WAITS_FOR_ACK
-            peer.last_ack_ms = self._machine.clock.steady_ms
+            peer.last_ack_ms = self._machine.clock.unfrozen_now_ms
             if peer.uses_legacy_sync:
                 self._replication.put_replica_online(peer)
-        self._plane.flush_awake()
+        self._plane.flush_woken_clients()
 
     async def _close_when_sent(self, peer: ConnectedReplica) -> None:
         """Disconnect a client that only requested the snapshot, once all of it has been sent."""
         await self._wait_for_drain([peer], 0)
         peer.session.close(after_reply=True)
-        peer.session.wake()
-        self._plane.flush_awake()
+        peer.session.notify_runtime()
+        self._plane.flush_woken_clients()
 
     def _connected_replicas(self, peers: list[ConnectedReplica]) -> list[ConnectedReplica]:
         return [peer for peer in peers if peer.session.transport is not None]
 
-    async def _send(
+    async def _send_chunk(
         self, peers: list[ConnectedReplica], chunk: bytes, snapshot: Snapshot | None = None
     ) -> None:
         """Send a piece, and wait until there is room for the next or `snapshot` is aborted."""
         for peer in self._connected_replicas(peers):
             peer.session.push(chunk)
-            self._replication.figures.record_sent(len(chunk))
-        self._plane.flush_awake()
+            self._replication.stats.record_full_sync_sent(len(chunk))
+        self._plane.flush_woken_clients()
         await trio.lowlevel.checkpoint()
         await self._wait_for_drain(peers, _UNSENT_BYTES_MAX, snapshot)
 
@@ -332,9 +336,9 @@ class FullSyncSender:
     def _disconnect_replicas(self, peers: list[ConnectedReplica]) -> None:
         for peer in self._connected_replicas(peers):
             peer.session.close(after_reply=False)
-        self._plane.flush_awake()
+        self._plane.flush_woken_clients()
 
 
 def _unsent_bytes(peer: ConnectedReplica) -> int:
     connection: Connection | None = peer.session.transport
-    return 0 if connection is None else connection.rest_bytes
+    return 0 if connection is None else connection.unsent_bytes

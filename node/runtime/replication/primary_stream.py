@@ -23,7 +23,7 @@ import trio
 from ....gossip.fencing import ACK_INTERVAL_MS
 from ...data.load_compression import StreamThrottle
 from ...dispatch.session import ClientKind, Session
-from ...formats.aof_reader import min_complete_size, parse_command_at
+from ...formats.aof_reader import min_size_to_complete_command, parse_command_at
 from ...machine import Machine
 from ...persistence.replay import CommandReplayer, ReplayError
 from ...platforms import sockets
@@ -38,9 +38,9 @@ _READ_BYTES: Final = 32 * 1024
 _HELD_INPUT_MAX_BYTES: Final = 8 * 1024 * 1024
 #: A member of a durable shard only lets compression delay its stream by 1/N of the node timeout,
 #: because the primary's lease depends on timely acknowledgments.
-_MAX_DELAY_DIVISOR: Final = 8
+_NODE_TIMEOUT_TO_DELAY_RATIO: Final = 8
 #: The commands in a stream that don't count as writes in the data history.
-_CONTROL_COMMANDS: Final = (b"PING", b"REPLCONF", b"CLUSTER")
+_NON_WRITE_COMMANDS: Final = (b"PING", b"REPLCONF", b"CLUSTER")
 
 
 def is_blocked_by_full_aof_buffer(machine: Machine) -> bool:
@@ -56,23 +56,24 @@ class StreamApplier:
         self._machine = plane.machine
         self._session = session
         self._primary = plane.machine.replication.primary
-        self._replay = plane.machine.parts.construct(CommandReplayer, ClientKind.MASTER)
-        self._replay.session = session
-        session.db = session.context.keyspace.database(plane.machine.replication.stream_database)
+        self._replayer = plane.machine.parts.construct(CommandReplayer, ClientKind.MASTER)
+        self._replayer.session = session
+        session.db = session.context.keyspace.database(plane.machine.replication.stream_selected_db)
         #: Input that hasn't been applied yet. It may start with an incomplete transaction.
-        self._chunks: list[bytes] = []
+        self._unapplied_chunks: list[bytes] = []
         self._parsed_bytes = 0
         #: The minimum amount of input needed to complete the next command.
         self._next_command_min_bytes = 1
         self._ack_due_ms = 0
-        #: Input that follows `_chunks` and arrived while the stream was waiting for a snapshot.
+        #: Input that follows `_unapplied_chunks` and arrived while the stream was waiting for a
+        #: snapshot.
         self._held_input = bytearray()
         #: Whether the next command has to wait for a snapshot, and whether that wait is over.
         self._is_waiting_for_snapshot = False
-        self._value_saved_event = trio.Event()
+        self._snapshot_saved_value_event = trio.Event()
         self._read_throttle = StreamThrottle()
         #: The total length of the pauses since the last time that a read emptied the socket.
-        self._delay_ms = 0
+        self._total_pause_ms = 0
 
     def apply(self, data: bytes) -> bool:
         """Process input, and return whether to send an acknowledgment to the primary.
@@ -89,37 +90,40 @@ class StreamApplier:
                 "Replication is suspended until the AOF can be written again: "
                 f"{self._machine.persistence.aof_write_error}"
             )
-        replication.last_primary_io_ms = self._machine.clock.steady_ms
-        replication.figures.received_bytes += len(data)
+        replication.last_primary_io_ms = self._machine.clock.unfrozen_now_ms
+        replication.stats.received_bytes += len(data)
         replication.unapplied_bytes += len(data)
         if self._is_waiting_for_snapshot or self._held_input:
             self._held_input += data
         else:
-            self._chunks.append(data)
+            self._unapplied_chunks.append(data)
         return self.apply_pending()
 
-    def pause_ms(self, size_bytes: int) -> int:
-        """Return how long to `pause` after applying a read of `size_bytes`. Usually this is 0."""
+    def compression_pause_ms(self, size_bytes: int) -> int:
+        """Return how long to `pause_for_compression` after applying a read of `size_bytes`.
+
+        Usually this is 0.
+        """
         machine = self._machine
         if size_bytes < _READ_BYTES // 4:
-            self._delay_ms = 0
+            self._total_pause_ms = 0
         is_full = machine.keyspace.budget.used_bytes > machine.config.maxmemory
         if not (is_full and self._session.context.compression.is_behind):
             return 0
-        max_ms = machine.config.cluster_node_timeout // _MAX_DELAY_DIVISOR
-        if machine.replication.is_member and self._delay_ms >= max_ms:
+        max_ms = machine.config.cluster_node_timeout // _NODE_TIMEOUT_TO_DELAY_RATIO
+        if machine.replication.is_durable_member and self._total_pause_ms >= max_ms:
             return 0
-        pause_ms = self._read_throttle.pause_ms(size_bytes)
-        self._delay_ms += pause_ms
+        pause_ms = self._read_throttle.pause_ms_after_input(size_bytes)
+        self._total_pause_ms += pause_ms
         return pause_ms
 
-    async def pause(self, max_ms: int) -> None:
+    async def pause_for_compression(self, max_ms: int) -> None:
         """Compress values instead of reading the stream."""
         await compress_loaded_values(self._session.context, max_ms / 1000)
 
     def apply_pending(self) -> bool:
         """Apply pending input, unless CLIENT PAUSE is active or a snapshot must go first."""
-        if self._session.close_now:
+        if self._session.is_closing_now:
             raise LinkError("Connection with master lost: a client closed it.")
         if self._machine.replication.primary is not self._primary:
             return False
@@ -127,63 +131,72 @@ class StreamApplier:
         if self._is_waiting_for_snapshot and may_wait:
             return self._is_ack_due()
         # Catch up gradually, but faster than the input arrives.
-        return self._apply_held(4 * _READ_BYTES, may_wait=may_wait)
+        return self._apply_held_input(4 * _READ_BYTES, may_wait=may_wait)
 
-    async def catch_up(self, acknowledge: Callable[[], Awaitable[None]]) -> None:
+    async def resume_after_snapshot_waits(self, acknowledge: Callable[[], Awaitable[None]]) -> None:
         """Apply the held input whenever a snapshot has saved the awaited value."""
         machine = self._machine
         while True:
-            await self._value_saved_event.wait()
-            self._value_saved_event, self._is_waiting_for_snapshot = trio.Event(), False
+            await self._snapshot_saved_value_event.wait()
+            self._snapshot_saved_value_event, self._is_waiting_for_snapshot = trio.Event(), False
             while machine.replication.primary is self._primary:
                 update_clock(machine.clock)
                 wants_ack = self.apply_pending()
-                self._plane.flush_awake()
+                self._plane.flush_woken_clients()
                 if wants_ack:
                     await acknowledge()
                 if self._is_waiting_for_snapshot or not self._held_input:
                     break
                 await trio.lowlevel.checkpoint()
 
-    def finish(self) -> None:
+    def apply_remaining_input(self) -> None:
         """Apply the held input after the link was lost, since the primary may be gone."""
         if (
             self._is_waiting_for_snapshot or self._held_input
         ) and self._machine.replication.primary is self._primary:
             update_clock(self._machine.clock)
-            self._apply_held(len(self._held_input), may_wait=False)
-            self._plane.flush_awake()
+            self._apply_held_input(len(self._held_input), may_wait=False)
+            self._plane.flush_woken_clients()
 
-    def _apply_held(self, max_bytes: int, *, may_wait: bool) -> bool:
+    def _apply_held_input(self, max_bytes: int, *, may_wait: bool) -> bool:
         self._is_waiting_for_snapshot = False
         if self._held_input:
-            self._chunks.append(bytes(self._held_input[:max_bytes]))
+            self._unapplied_chunks.append(bytes(self._held_input[:max_bytes]))
             del self._held_input[:max_bytes]
         if (
-            self._machine.clock.is_paused
-            or sum(map(len, self._chunks)) < self._next_command_min_bytes
+            self._machine.clock.are_clients_paused
+            or sum(map(len, self._unapplied_chunks)) < self._next_command_min_bytes
         ):
             return False
         return self._apply_chunks(may_wait=may_wait)
 
     def _must_wait_for_snapshot(self, args: list[bytes]) -> bool:
-        requests = self._replay.commands_to_run(args)
-        return self._machine.snapshots.prioritize_large_values(
-            self._session.db, requests, self._value_saved_event.set
+        requests = self._replayer.commands_to_run(args)
+        return self._machine.snapshots.maybe_wait_for_large_values(
+            self._session.db, requests, self._snapshot_saved_value_event.set
         )
 
     def _apply_chunks(self, *, may_wait: bool) -> bool:
-        data, replay, replication = b"".join(self._chunks), self._replay, self._machine.replication
+        data, replay, replication = (
+            b"".join(self._unapplied_chunks),
+            self._replayer,
+            self._machine.replication,
+        )
         # In a durable shard, the primary's writes wait for this node, so it must catch up as fast
         # as possible, even if that blocks its own clients.
-        may_wait &= self._machine.snapshots.current is not None and not replication.is_member
-        replication.is_applying = True
+        may_wait &= (
+            self._machine.snapshots.current_snapshot is not None
+            and not replication.is_durable_member
+        )
+        replication.is_data_ahead_of_offset = True
         position, done_bytes, wants_ack = self._parsed_bytes, 0, False
         is_write, written_bytes = False, 0
         try:
             while True:
                 if not replay.in_transaction:
-                    done_bytes = self._machine.loop.replay(replay.session, data, position)
+                    done_bytes = self._machine.request_loop.replay_replication_stream(
+                        replay.session, data, position
+                    )
                     if is_write or done_bytes > position:
                         written_bytes = done_bytes
                     position = done_bytes
@@ -192,34 +205,40 @@ class StreamApplier:
                     break
                 found = parse_command_at(data, position)
                 if found is None:
-                    self._next_command_min_bytes = min_complete_size(data, position) - done_bytes
+                    self._next_command_min_bytes = (
+                        min_size_to_complete_command(data, position) - done_bytes
+                    )
                     break
                 if may_wait and self._must_wait_for_snapshot(found[0]):
                     self._is_waiting_for_snapshot, self._next_command_min_bytes = True, 1
                     break
                 args, position = found
-                is_write = args[0].upper() not in _CONTROL_COMMANDS
+                is_write = args[0].upper() not in _NON_WRITE_COMMANDS
                 if args[0] == b"REPLCONF":
                     wants_ack = True
                 else:
                     replay.apply(args)
         except ValueError as failure:
             raise ReplayError(f"Protocol error in the replication stream: {failure}") from None
-        replication.is_applying = False
-        self._chunks, self._parsed_bytes = [data[done_bytes:]], position - done_bytes
+        replication.is_data_ahead_of_offset = False
+        self._unapplied_chunks, self._parsed_bytes = [data[done_bytes:]], position - done_bytes
         if done_bytes:
-            replication.stream_database = replay.session.db.index
-            replication.on_applied(data[:done_bytes], written_bytes)
-            if self._plane.before_sending is not None:
+            replication.stream_selected_db = replay.session.db.index
+            replication.on_stream_applied(data[:done_bytes], written_bytes)
+            if self._plane.before_sending_replies is not None:
                 # Everything that we acknowledge must be in our append-only file.
-                self._plane.before_sending()
+                self._plane.before_sending_replies()
         return wants_ack or self._is_ack_due()
 
     def _is_ack_due(self) -> bool:
         """Return whether to send an unsolicited ACK, so the primary can see it isn't isolated."""
         machine = self._machine
         now_ms = machine.clock.monotonic_ms
-        if now_ms < self._ack_due_ms or machine.cluster is None or machine.replication.is_member:
+        if (
+            now_ms < self._ack_due_ms
+            or machine.cluster is None
+            or machine.replication.is_durable_member
+        ):
             return False
         self._ack_due_ms = now_ms + ACK_INTERVAL_MS
         return True
@@ -238,7 +257,7 @@ class DirectStreamReader:
         self._plane = plane
         self._descriptor = descriptor
         self._applier = applier
-        self._acknowledge = acknowledge
+        self._send_ack = acknowledge
         #: Set when the link has failed or the stream has to pause.
         self._interrupted_event = trio.Event()
         self._pause_ms = 0
@@ -255,7 +274,7 @@ class DirectStreamReader:
                 self._plane.remove_reader(self._descriptor)
             if self._failure is not None:
                 raise self._failure
-            await self._applier.pause(self._pause_ms)
+            await self._applier.pause_for_compression(self._pause_ms)
 
     def _on_readable(self) -> None:
         if self._plane.is_in_long_command or self._interrupted_event.is_set():
@@ -265,8 +284,8 @@ class DirectStreamReader:
             if not data:
                 raise LinkError("Connection with master lost.")
             if self._applier.apply(data):
-                self._acknowledge()
-            self._pause_ms = self._applier.pause_ms(len(data))
+                self._send_ack()
+            self._pause_ms = self._applier.compression_pause_ms(len(data))
             if self._pause_ms:
                 self._interrupted_event.set()
                 self._plane.scheduler.call_soon()

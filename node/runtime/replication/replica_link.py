@@ -30,7 +30,7 @@ from ...replication.replica import (
     LinkState,
     PartialResync,
     PrimaryAddress,
-    ReplicaInfo,
+    ReplicaHandshakeParams,
     parse_snapshot_header,
 )
 from ..clients.dataplane import DataPlane
@@ -43,17 +43,17 @@ from ..system.tls import TlsContexts, dial
 from .full_sync_receiver import FullSyncReceiver
 from .primary_stream import DirectStreamReader, StreamApplier, is_blocked_by_full_aof_buffer
 
-_PRIMARY_DISPLACED_MESSAGE: Final = (
+_PRIMARY_ADDRESS_TAKEN_MESSAGE: Final = (
     "Another node has taken the address of the primary {}, for example after CLUSTER RESET HARD. "
     "This replica keeps its data, and doesn't sync with that node. To serve its data, promote it "
     "with CLUSTER FAILOVER FORCE. To discard its data, send it CLUSTER REPLICATE <node-id>."
 )
-_RETRY_S: Final = 1.0
+_RECONNECT_DELAY_S: Final = 1.0
 _ACK_INTERVAL_S: Final = 1.0
 _VERIFY_POLL_INTERVAL_S: Final = 0.05
 _RECEIVE_BYTES: Final = 64 * 1024
 _LINE_MAX_BYTES: Final = 2048
-_LINK_FAILURES: Final = (LinkError, OSError, trio.BrokenResourceError, trio.TooSlowError)
+_LINK_ERROR_TYPES: Final = (LinkError, OSError, trio.BrokenResourceError, trio.TooSlowError)
 _DEFAULT_TIMEOUT_MESSAGE: Final = "MASTER timeout: no data nor PING received..."
 _TIMEOUT_MESSAGES: Final = {
     LinkState.CONNECTING: "Timeout connecting to the MASTER...",
@@ -72,7 +72,7 @@ class _PrimaryConnection:
         self._stream = stream
         self._timeout_s = timeout_s
         #: The cancel scope of the current read, and when that read started.
-        self._read_scope = trio.CancelScope()
+        self._read_cancel_scope = trio.CancelScope()
         self._read_started_s = 0.0
         self._read_ahead = b""
         self._send_lock = trio.Lock()
@@ -104,7 +104,7 @@ class _PrimaryConnection:
     def set_timeout(self, timeout_s: float) -> None:
         """Apply a new value of `repl-timeout`, also to the current wait."""
         self._timeout_s = timeout_s
-        self._read_scope.deadline = self._read_started_s + timeout_s
+        self._read_cancel_scope.deadline = self._read_started_s + timeout_s
 
     @property
     def has_read_ahead(self) -> bool:
@@ -118,7 +118,9 @@ class _PrimaryConnection:
             return held
         self._read_started_s = trio.current_time()
         data: bytes | bytearray | None = None
-        with trio.CancelScope(deadline=self._read_started_s + self._timeout_s) as self._read_scope:
+        with trio.CancelScope(
+            deadline=self._read_started_s + self._timeout_s
+        ) as self._read_cancel_scope:
             data = await self._stream.receive_some(_RECEIVE_BYTES)
         if data is None:
             raise trio.TooSlowError
@@ -126,11 +128,11 @@ class _PrimaryConnection:
             raise LinkError("Connection with master lost.")
         return bytes(data)
 
-    def give_back(self, data: bytes) -> None:
+    def push_back_input(self, data: bytes) -> None:
         """Push back input that was read ahead."""
         self._read_ahead = data + self._read_ahead
 
-    async def line(self) -> bytes:
+    async def read_line(self) -> bytes:
         """Return the next line, without its line ending."""
         data = b""
         while b"\n" not in data:
@@ -138,7 +140,7 @@ class _PrimaryConnection:
                 raise LinkError("Bad protocol from MASTER: line too long")
             data += await self.read_chunk()
         line, _, rest = data.partition(b"\n")
-        self.give_back(rest)
+        self.push_back_input(rest)
         return line.rstrip(b"\r")
 
 
@@ -157,26 +159,28 @@ class ReplicaLink:
         self._replication = plane.machine.replication
         self._log = log
         self._tls_contexts = tls_contexts
-        self._loader = FullSyncReceiver(plane, persistence, log)
+        self._full_sync_receiver = FullSyncReceiver(plane, persistence, log)
         self._primary_changed_event = trio.Event()
-        self._attempt_scope: trio.CancelScope | None = None
+        self._connect_cancel_scope: trio.CancelScope | None = None
         self._connection: _PrimaryConnection | None = None
         #: The nursery that is open while the stream is being applied.
         self._stream_nursery: trio.Nursery | None = None
         #: Whether the latest link was opened without the handshake for `cluster-secret`.
-        self._uses_password = False
+        self._skipped_secret_handshake = False
         #: The displaced primary that has been reported in the log.
-        self._reported_displaced_id: str | None = None
+        self._logged_displaced_primary_id: str | None = None
         self._machine.config.on_change("repl-timeout", self._on_repl_timeout_change)
         self._machine.config.on_change("cluster-secret", self._on_cluster_secret_change)
 
-    def update_connection(self) -> None:
+    def reconnect_to_current_primary(self) -> None:
         """React to a change of `replication.primary`."""
         self._primary_changed_event.set()
         # If a complete snapshot is replacing the old data, let it finish first.
-        is_replacing = self._loader.is_snapshot_on_disk and self._machine.loading.is_active
-        if self._attempt_scope is not None and not is_replacing:
-            self._attempt_scope.cancel()
+        is_replacing = (
+            self._full_sync_receiver.is_snapshot_on_disk and self._machine.loading.is_active
+        )
+        if self._connect_cancel_scope is not None and not is_replacing:
+            self._connect_cancel_scope.cancel()
 
     def send_request(self, request: bytes) -> None:
         """Send a request to the primary immediately, if its stream is being applied."""
@@ -190,8 +194,8 @@ class ReplicaLink:
 
     def _on_cluster_secret_change(self) -> None:
         """Reconnect when a secret is introduced, because the current peer has proved nothing."""
-        if self._uses_password and node_auth_if_required(self._machine.parts):
-            self.update_connection()
+        if self._skipped_secret_handshake and node_auth_if_required(self._machine.parts):
+            self.reconnect_to_current_primary()
 
     def _on_repl_timeout_change(self) -> None:
         if self._connection is not None:
@@ -206,16 +210,16 @@ class ReplicaLink:
             if primary is None or not primary.port:
                 await self._primary_changed_event.wait()
                 continue
-            retry_at_s = trio.current_time() + _RETRY_S
-            with trio.CancelScope() as self._attempt_scope:
+            retry_at_s = trio.current_time() + _RECONNECT_DELAY_S
+            with trio.CancelScope() as self._connect_cancel_scope:
                 # A failover can only finish if this node connects to its successor.
                 if self._replication.is_failing_over or not self._must_wait_for_disk():
                     await self._connect_and_replicate(primary)
-            self._attempt_scope = None
+            self._connect_cancel_scope = None
             # An error from a nursery forms a cycle with its group. Its traceback may hold a large
             # value that was only partly received, and the next attempt needs that memory.
             collect_young_garbage()
-            self._plane.flush_awake()
+            self._plane.flush_woken_clients()
             if self._replication.primary is not None:
                 self._replication.on_link_state(LinkState.CONNECT)
                 if not self._primary_changed_event.is_set():
@@ -223,7 +227,7 @@ class ReplicaLink:
                         await self._primary_changed_event.wait()
 
     def _must_wait_for_disk(self) -> bool:
-        guard = None if self._machine.cluster is None else self._machine.cluster.guard
+        guard = None if self._machine.cluster is None else self._machine.cluster.data_guard
         return is_blocked_by_full_aof_buffer(self._machine) or (
             guard is not None and guard.is_backing_off
         )
@@ -231,19 +235,25 @@ class ReplicaLink:
     def _maybe_displaced_primary_id(self) -> str | None:
         """Return the ID of the primary if another node now answers at its address."""
         cluster = self._machine.cluster
-        if cluster is None or self._replication.member or not cluster.view.primary_id:
+        if (
+            cluster is None
+            or self._replication.durable_hooks
+            or not cluster.routing_state.primary_id
+        ):
             return None
-        primary_id = cluster.view.primary_id
-        return primary_id if cluster.address_of(primary_id) is None else None
+        primary_id = cluster.routing_state.primary_id
+        return primary_id if cluster.replication_address_of(primary_id) is None else None
 
     async def _connect_and_replicate(self, primary: PrimaryAddress) -> None:
-        reported_id, self._reported_displaced_id = (
-            self._reported_displaced_id,
+        reported_id, self._logged_displaced_primary_id = (
+            self._logged_displaced_primary_id,
             self._maybe_displaced_primary_id(),
         )
-        if self._reported_displaced_id is not None:
-            if self._reported_displaced_id != reported_id:
-                self._log.warning(_PRIMARY_DISPLACED_MESSAGE.format(self._reported_displaced_id))
+        if self._logged_displaced_primary_id is not None:
+            if self._logged_displaced_primary_id != reported_id:
+                self._log.warning(
+                    _PRIMARY_ADDRESS_TAKEN_MESSAGE.format(self._logged_displaced_primary_id)
+                )
             return
         self._log.notice(f"Connecting to MASTER {primary.host}:{primary.port}")
         self._replication.on_link_state(LinkState.CONNECTING)
@@ -264,9 +274,9 @@ class ReplicaLink:
             self._log.warning(str(failure))
             if isinstance(failure, ReplayError):
                 self._machine.observers.notify(ReplayFailed(str(failure)))
-                self._replication.on_stream_failed()
-                if self._replication.member is not None:
-                    self._replication.member.on_data_diverged()
+                self._replication.on_replicated_command_failed()
+                if self._replication.durable_hooks is not None:
+                    self._replication.durable_hooks.on_data_diverged()
             self._replication.failover.on_rejected(
                 f"Failover target rejected psync request: {failure}"
             )
@@ -293,11 +303,13 @@ class ReplicaLink:
     async def _authenticate(self, stream: trio.abc.Stream, primary: PrimaryAddress) -> None:
         """With `cluster-secret`, exchange proofs with the primary before anything else is sent."""
         nodes = node_auth_if_required(self._machine.parts)
-        self._uses_password = nodes is None
+        self._skipped_secret_handshake = nodes is None
         if nodes is None:
             return
-        member, cluster = self._replication.member, self._machine.parts[Cluster]
-        primary_id = cluster.view.primary_id if member is None else member.expected_primary()
+        member, cluster = self._replication.durable_hooks, self._machine.parts[Cluster]
+        primary_id = (
+            cluster.routing_state.primary_id if member is None else member.expected_primary_id()
+        )
         if primary_id is None:
             raise LinkError("The shard has no primary")
         address = Address(primary.host, primary.port)
@@ -307,7 +319,7 @@ class ReplicaLink:
     async def _sync_and_apply_stream(self, connection: _PrimaryConnection) -> None:
         replication = self._replication
         result = await self._run_handshake(connection)
-        member = replication.member
+        member = replication.durable_hooks
         if isinstance(result, PartialResync):
             self._log.notice("Successful partial resynchronization with master.")
             replication.on_partial_resync(result)
@@ -318,12 +330,12 @@ class ReplicaLink:
                 # they would otherwise rank in the previous term.
                 self._machine.persistence.files.flush_aof()
         # If the target was forced to take over, it may have less data than this node.
-        replication.failover.on_accepted()
+        replication.failover.on_target_took_over()
         # Resume paused clients, and notify replicas that have to resynchronize, without waiting for
         # the timer.
-        self._plane.flush_awake()
+        self._plane.flush_woken_clients()
         if isinstance(result, FullResync):
-            name = result.identity.decode("latin-1")
+            name = result.replid.decode("latin-1")
             self._log.notice(f"Full resync from master: {name}:{result.offset}")
             replication.on_link_state(LinkState.SYNC)
             if member is not None:
@@ -340,7 +352,11 @@ class ReplicaLink:
         cluster = self._machine.cluster
         own_port = config.tls_port if config.tls_replication and config.tls_port else config.port
         # In a durable shard, the primary verifies its own ID.
-        primary_id = None if cluster is None or replication.member else cluster.view.primary_id
+        primary_id = (
+            None
+            if cluster is None or replication.durable_hooks
+            else cluster.routing_state.primary_id
+        )
         if self._maybe_displaced_primary_id() is not None:
             raise LinkError(f"The primary {primary_id} no longer has this address")
         update_clock(self._machine.clock)
@@ -350,9 +366,9 @@ class ReplicaLink:
         if cluster is not None:
             history = cluster.history.history_for_skipping_sync(has_functions=has_functions)
         handshake = Handshake(
-            ReplicaInfo(
+            ReplicaHandshakeParams(
                 config.masteruser,
-                config.masterauth if self._uses_password else None,
+                config.masterauth if self._skipped_secret_handshake else None,
                 config.replica_announce_port or own_port,
                 config.replica_announce_ip,
                 None if cluster is None else cluster.core.node_id,
@@ -361,11 +377,11 @@ class ReplicaLink:
             ),
             replication.resume_point(),
             is_failover=replication.is_failing_over,
-            member=replication.member,
+            member=replication.durable_hooks,
         )
-        await connection.send(handshake.begin())
+        await connection.send(handshake.start_offset())
         while True:
-            answer = handshake.on_line(await connection.line())
+            answer = handshake.on_line(await connection.read_line())
             if isinstance(answer, PartialResync | FullResync):
                 for complaint in handshake.ignored_errors:
                     self._log.notice(complaint)
@@ -390,8 +406,8 @@ class ReplicaLink:
             "The primary rejected CLUSTER MYID; waiting for a message from it on the cluster bus"
         )
         with trio.move_on_after(self._machine.config.repl_timeout):
-            while cluster.address_of(primary_id) == self._replication.primary:
-                if cluster.has_heard_from(primary_id, connected_ms):
+            while cluster.replication_address_of(primary_id) == self._replication.primary:
+                if cluster.has_received_message_since(primary_id, connected_ms):
                     return
                 await trio.sleep(_VERIFY_POLL_INTERVAL_S)
         raise LinkError(f"The node at this address may not be the primary {primary_id}")
@@ -399,24 +415,26 @@ class ReplicaLink:
     # --- a full sync -----------------------------------------------------------------------------
 
     async def _full_sync(self, connection: _PrimaryConnection, resync: FullResync) -> None:
-        while (transfer := parse_snapshot_header(await connection.line())) is None:
-            self._replication.figures.record_received(0, self._machine.clock.steady_ms)
+        while (transfer := parse_snapshot_header(await connection.read_line())) is None:
+            self._replication.stats.record_full_sync_received(
+                0, self._machine.clock.unfrozen_now_ms
+            )
         rest = b""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_repeat_every_second, lambda: self._send_keepalive(connection))
-                rest = await self._loader.load(transfer, connection.read_chunk, resync)
+                rest = await self._full_sync_receiver.load(transfer, connection.read_chunk, resync)
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
             raise _first_leaf_exception(group) from None
-        connection.give_back(rest)
+        connection.push_back_input(rest)
 
     async def _send_keepalive(self, connection: _PrimaryConnection) -> None:
         try:
             await connection.send(b"\n")
         except (OSError, trio.BrokenResourceError, trio.TooSlowError):
             # A complete snapshot can be loaded without the primary.
-            if not self._loader.is_snapshot_on_disk:
+            if not self._full_sync_receiver.is_snapshot_on_disk:
                 raise
 
     # --- the stream ------------------------------------------------------------------------------
@@ -425,7 +443,7 @@ class ReplicaLink:
         machine, replication = self._machine, self._replication
         primary = replication.primary
         assert primary is not None
-        session = machine.connect(f"{primary.host}:{primary.port}", "")
+        session = machine.connect_client(f"{primary.host}:{primary.port}", "")
         session.kind = ClientKind.MASTER
         session.authenticated = True
         session.may_block = False
@@ -437,16 +455,18 @@ class ReplicaLink:
                     _repeat_every_second,
                     lambda: self._check_timeout_and_send_ack(connection, applier),
                 )
-                nursery.start_soon(applier.catch_up, lambda: connection.send(self._encode_ack()))
+                nursery.start_soon(
+                    applier.resume_after_snapshot_waits, lambda: connection.send(self._encode_ack())
+                )
                 while connection.has_read_ahead or connection.descriptor is None:
                     data = await connection.read_chunk()
                     update_clock(machine.clock)
                     wants_ack = applier.apply(data)
-                    self._plane.flush_awake()
+                    self._plane.flush_woken_clients()
                     if wants_ack:
                         await connection.send(self._encode_ack())
-                    if pause_ms := applier.pause_ms(len(data)):
-                        await applier.pause(pause_ms)
+                    if pause_ms := applier.compression_pause_ms(len(data)):
+                        await applier.pause_for_compression(pause_ms)
                 await DirectStreamReader(
                     self._plane,
                     connection.descriptor,
@@ -455,8 +475,8 @@ class ReplicaLink:
                 ).run()
         except BaseExceptionGroup as group:
             failure = _first_leaf_exception(group)
-            if isinstance(failure, _LINK_FAILURES):
-                applier.finish()
+            if isinstance(failure, _LINK_ERROR_TYPES):
+                applier.apply_remaining_input()
             raise failure from None
         finally:
             self._stream_nursery = None
@@ -468,7 +488,7 @@ class ReplicaLink:
     ) -> None:
         # Apply any input that was held back by a pause that has since ended.
         applier.apply_pending()
-        silence_ms = self._machine.clock.steady_ms - self._replication.last_primary_io_ms
+        silence_ms = self._machine.clock.unfrozen_now_ms - self._replication.last_primary_io_ms
         if silence_ms > self._machine.config.repl_timeout * 1000:
             raise trio.TooSlowError
         await connection.send(self._encode_ack())
@@ -478,14 +498,14 @@ class ReplicaLink:
         state = self._machine.persistence
         if state.aof_state is AofState.ON:
             # Old primaries ignore everything after the first offset.
-            args += (b"FACK", b"%d" % self._synced_offset())
-        member = self._replication.member
+            args += (b"FACK", b"%d" % self._fsynced_offset())
+        member = self._replication.durable_hooks
         return encode_command(args) + (b"" if member is None else member.current_ack())
 
-    def _synced_offset(self) -> int:
+    def _fsynced_offset(self) -> int:
         """Return the replication offset that has been synced to the local disk."""
         state = self._machine.persistence
-        is_fully_synced = state.fsynced_aof_position >= state.files.aof_position()
+        is_fully_synced = state.fsynced_aof_position >= state.files.aof_total_appended_bytes()
         return self._replication.offset if is_fully_synced else state.fsynced_repl_offset
 
 

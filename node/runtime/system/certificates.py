@@ -22,9 +22,9 @@ _PEM_CERTIFICATE_PATTERN: Final = re.compile(
     r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL
 )
 #: The tag of the version field, which old certificates don't have.
-_VERSION_TAG: Final = 0xA0
+_X509_VERSION_DER_TAG: Final = 0xA0
 #: The tag of times with a two-digit year. Other times have a four-digit year.
-_SHORT_TIME_TAG: Final = 0x17
+_UTC_TIME_DER_TAG: Final = 0x17
 
 
 class TlsFiles:
@@ -35,17 +35,17 @@ class TlsFiles:
     def __init__(self, config: Config, stats: RequestStats) -> None:
         self._config = config
         self._stats = stats
-        self._digests: dict[PurePath, bytes] = {}
+        self._file_digests: dict[PurePath, bytes] = {}
         #: The contexts for new handshakes; None if TLS is not used.
         self.contexts: TlsContexts | None = None
 
     def load(self) -> None:
         """Create the contexts immediately, or raise CredentialError."""
-        self.prepare(self.read())()
+        self.make_applier(self.read())()
 
     def loaded_contents(self) -> dict[PurePath, bytes]:
         """Return the digests that the files had when the contexts were created."""
-        return self._digests
+        return self._file_digests
 
     def read(self) -> dict[PurePath, bytes]:
         """Return the digest of each file."""
@@ -57,9 +57,9 @@ class TlsFiles:
             *(config.tls_client_cert_file, config.tls_client_key_file),
         )
         paths = [*(PurePath(name) for name in names if name), *_ca_certificate_paths(config)]
-        return {path: _digest(path) for path in paths}
+        return {path: _file_digest(path) for path in paths}
 
-    def prepare(self, contents: dict[PurePath, bytes]) -> Callable[[], None]:
+    def make_applier(self, contents: dict[PurePath, bytes]) -> Callable[[], None]:
         """Create the contexts, and return a function that uses them for new connections."""
         is_enabled = is_tls_enabled(self._config)
         try:
@@ -69,13 +69,13 @@ class TlsFiles:
         certificates = certificates_in_use(self._config) if is_enabled else {}
 
         def apply() -> None:
-            self._digests, self.contexts = contents, contexts
+            self._file_digests, self.contexts = contents, contexts
             self._stats.set_certificates(certificates)
 
         return apply
 
 
-def _digest(path: PurePath) -> bytes:
+def _file_digest(path: PurePath) -> bytes:
     try:
         return sha256(files.read_bytes(path)).digest()
     except OSError:
@@ -104,7 +104,7 @@ def certificates_in_use(config: Config) -> dict[str, Certificate]:
         "client": _read_certificates(config.tls_client_cert_file)[:1],
         "ca": sorted(
             (each for path in _ca_certificate_paths(config) for each in _read_certificates(path)),
-            key=lambda each: each.expires_s,
+            key=lambda each: each.expires_at_s,
         ),
     }
     return {name: certificates[0] for name, certificates in found.items() if certificates}
@@ -128,7 +128,7 @@ def parse_certificate(encoded: bytes) -> Certificate:
     """Find the serial number and the expiry time in a valid certificate."""
     offset, _ = _der_element_span(encoded, 0)
     offset, _ = _der_element_span(encoded, offset)
-    if encoded[offset] == _VERSION_TAG:
+    if encoded[offset] == _X509_VERSION_DER_TAG:
         _, offset = _der_element_span(encoded, offset)
     start, offset = _der_element_span(encoded, offset)
     serial = encoded[start:offset].lstrip(b"\0").hex().upper()
@@ -137,7 +137,7 @@ def parse_certificate(encoded: bytes) -> Certificate:
     offset, _ = _der_element_span(encoded, offset)
     _, offset = _der_element_span(encoded, offset)
     start, end = _der_element_span(encoded, offset)
-    year = "%y" if encoded[offset] == _SHORT_TIME_TAG else "%Y"
+    year = "%y" if encoded[offset] == _UTC_TIME_DER_TAG else "%Y"
     expires = datetime.strptime(encoded[start:end].decode("ascii"), f"{year}%m%d%H%M%SZ")
     return Certificate(serial, int(expires.replace(tzinfo=UTC).timestamp()))
 

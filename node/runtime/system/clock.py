@@ -33,45 +33,47 @@ class SystemClock(Clock):
 
     def unix_time_us(self) -> int:
         """Return the current Unix time in microseconds."""
-        return clocks.unix_time_ns() // 1000 + self.ahead_ms * 1000
+        return clocks.unix_time_ns() // 1000 + self.advanced_by_ms * 1000
 
-    def elapsed_ms(self) -> int:
+    def read_monotonic_ms(self) -> int:
         """Return the current monotonic time, including time that the machine was suspended."""
         return clocks.elapsed_ns() // 1_000_000
 
 
 class EmbeddedClock(SystemClock):
-    """A clock whose Unix time follows freezegun and time-machine, while `steady_ms` runs on."""
+    """A clock whose Unix time follows freezegun and time-machine, while `unfrozen_now_ms` runs
+    on.
+    """
 
-    __slots__ = ("_origin_us", "follows_mocked_time")
+    __slots__ = ("_monotonic_to_unix_offset_us", "follows_mocked_time")
 
     def __init__(self) -> None:
         super().__init__()
-        self.is_embedded = True
+        self.reads_time_through_python = True
         #: If this is cleared, the Unix time keeps running too, like that of a separate server.
         self.follows_mocked_time = True
-        self._origin_us = self.unix_time_us() - clocks.monotonic_ns() // 1000
-        self.catch_up()
+        self._monotonic_to_unix_offset_us = self.unix_time_us() - clocks.monotonic_ns() // 1000
+        self.refresh_time()
 
     def _steady_us(self) -> int:
-        return self._origin_us + clocks.monotonic_ns() // 1000
+        return self._monotonic_to_unix_offset_us + clocks.monotonic_ns() // 1000
 
     def unix_time_us(self) -> int:
         """Return the current Unix time in microseconds."""
         return (
             unix_time_us() if self.follows_mocked_time else self._steady_us()
-        ) + self.ahead_ms * 1000
+        ) + self.advanced_by_ms * 1000
 
-    def catch_up(self) -> None:
-        """Read both `now_ms` and `steady_ms`."""
+    def refresh_time(self) -> None:
+        """Read both `now_ms` and `unfrozen_now_ms`."""
         self.now_ms = self.unix_time_us() // 1000
-        self.shift_ms = self.now_ms - self.ahead_ms - self._steady_us() // 1000
+        self.test_time_shift_ms = self.now_ms - self.advanced_by_ms - self._steady_us() // 1000
 
 
 def update_clock(clock: Clock) -> None:
     """Set the clock of a node to the current time."""
-    if clock.is_embedded:
-        clock.catch_up()
+    if clock.reads_time_through_python:
+        clock.refresh_time()
     else:
-        clock.now_ms = int(clocks.unix_time() * 1000) + clock.ahead_ms
+        clock.now_ms = int(clocks.unix_time() * 1000) + clock.advanced_by_ms
     clock.monotonic_ms = int(clocks.monotonic() * 1000)

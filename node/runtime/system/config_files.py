@@ -29,7 +29,7 @@ class DiskFiles:
 
     def is_valid_file_name(self, name: str) -> bool:
         """Return whether this system accepts `name` as the name of an ordinary file."""
-        return files.is_file_name(name)
+        return files.is_valid_file_name(name)
 
 
 def replace_file(path: str, data: bytes) -> None:
@@ -44,5 +44,5 @@ def replace_file(path: str, data: bytes) -> None:
         with contextlib.suppress(FileNotFoundError):
             files.copy_permissions(path, descriptor)
 
-    files.close(disk.replace(path, data, mode=_OWNER_ONLY_MODE, claim=keep_access))
+    files.close(disk.replace_atomically(path, data, mode=_OWNER_ONLY_MODE, claim=keep_access))
     disk.sync_directory(os.path.dirname(path))

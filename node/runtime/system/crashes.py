@@ -18,8 +18,8 @@ from ...dispatch.context import Log
 from ...platforms import files
 
 #: Address space held in reserve and released so that the final log line can be written.
-_RESERVE_BYTES: Final = 2 * 1024 * 1024
-_APPEND_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_APPEND
+_OOM_LOG_RESERVE_BYTES: Final = 2 * 1024 * 1024
+_LOG_FILE_OPEN_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_APPEND
 
 
 def enable_crash_reports(config: Config) -> None:
@@ -32,7 +32,7 @@ def enable_crash_reports(config: Config) -> None:
         # If the file cannot be opened, nothing else can be logged either, which is reported
         # elsewhere.
         with contextlib.suppress(OSError):
-            file = files.open_descriptor(config.logfile, _APPEND_FLAGS, 0o666)
+            file = files.open_descriptor(config.logfile, _LOG_FILE_OPEN_FLAGS, 0o666)
 
     def apply() -> None:
         if config.crash_log_enabled:
@@ -48,7 +48,7 @@ def enable_crash_reports(config: Config) -> None:
 def exit_on_out_of_memory(log: Log) -> Iterator[None]:
     """Log and exit with status 1 if memory runs out. trio would report an internal error."""
     try:
-        with mmap.mmap(-1, _RESERVE_BYTES):
+        with mmap.mmap(-1, _OOM_LOG_RESERVE_BYTES):
             yield
     except BaseException as failure:
         if not _is_out_of_memory(failure):

@@ -15,7 +15,7 @@ from .config_files import replace_file
 from .reloading import Credential, CredentialError, read_file
 
 
-class ServerUserFile:
+class ServerAclFile:
     """The file that `aclfile` names."""
 
     def __init__(self, path: str) -> None:
@@ -30,7 +30,7 @@ class ServerUserFile:
         replace_file(self.path, text)
 
 
-class WatchedUsers:
+class WatchedAclFile:
     """The users in the `aclfile`."""
 
     kind = "aclfile"
@@ -41,13 +41,13 @@ class WatchedUsers:
 
     def loaded_contents(self) -> bytes:
         """Return the contents that were last loaded or saved."""
-        return self._accounts.file_text
+        return self._accounts.acl_file_text
 
     def read(self) -> bytes:
         """Return the contents of the file."""
         return read_file(self._path)
 
-    def prepare(self, contents: bytes) -> Callable[[], None]:
+    def make_applier(self, contents: bytes) -> Callable[[], None]:
         """Parse the users, and read their password files."""
         try:
             parsed = self._accounts.parse_file(contents, is_requested=False)
@@ -66,33 +66,36 @@ class WatchedPasswords:
 
     def loaded_contents(self) -> Mapping[bytes, PasswordHashes | str]:
         """Return the hashes of the passwords, by path."""
-        return self._accounts.file_passwords
+        return self._accounts.password_hashes_by_file
 
     def read(self) -> Mapping[bytes, PasswordHashes | str]:
         """Return the hashes of each file's passwords, or an error message if it is invalid."""
         found: dict[bytes, PasswordHashes | str] = {}
-        for path in self._accounts.file_passwords:
+        for path in self._accounts.password_hashes_by_file:
             try:
                 found[path] = read_password_hashes(path, _read_bytes)
             except UserFileError as failure:
                 found[path] = decode_lossless(failure.text)
         return found
 
-    def prepare(self, contents: Mapping[bytes, PasswordHashes | str]) -> Callable[[], None]:
+    def make_applier(self, contents: Mapping[bytes, PasswordHashes | str]) -> Callable[[], None]:
         """Return a function that applies the valid files, and then reports the invalid ones."""
         # One user's broken file must not delay revoking another user's password.
         valid = {path: each for path, each in contents.items() if not isinstance(each, str)}
         errors = [each for each in contents.values() if isinstance(each, str)]
 
         def apply() -> None:
-            self._accounts.file_passwords = {**self._accounts.file_passwords, **valid}
+            self._accounts.password_hashes_by_file = {
+                **self._accounts.password_hashes_by_file,
+                **valid,
+            }
             if errors:
                 raise CredentialError("; ".join(errors))
 
         return apply
 
 
-class WatchedSecrets:
+class WatchedClusterSecrets:
     """The secrets in `cluster-secret-file`."""
 
     kind = "cluster_secret"
@@ -102,7 +105,7 @@ class WatchedSecrets:
 
     def loaded_contents(self) -> tuple[str, ...]:
         """Return the secrets that were loaded last."""
-        return self._config.file_secrets
+        return self._config.cluster_secrets_from_file
 
     def read(self) -> tuple[str, ...]:
         """Return the secrets in the file, of which there must be at least one."""
@@ -118,9 +121,9 @@ class WatchedSecrets:
             raise CredentialError(f"'{path}' contains no secret")
         return secrets
 
-    def prepare(self, contents: tuple[str, ...]) -> Callable[[], None]:
+    def make_applier(self, contents: tuple[str, ...]) -> Callable[[], None]:
         """Return a function that applies the secrets."""
-        return partial(self._config.use_file_secrets, contents)
+        return partial(self._config.set_secrets_from_file, contents)
 
 
 def load_credential_files(machine: Machine) -> list[Credential[Any]]:
@@ -130,24 +133,24 @@ def load_credential_files(machine: Machine) -> list[Credential[Any]]:
     """
     config, accounts = machine.config, machine.accounts
     watched: list[Credential[Any]] = []
-    accounts.read_file = _read_bytes
+    accounts.read_password_file = _read_bytes
     try:
         if config.aclfile:
-            accounts.use_file(ServerUserFile(config.aclfile))
+            accounts.set_acl_file(ServerAclFile(config.aclfile))
             accounts.load_file()
-            watched.append(WatchedUsers(config.aclfile, accounts))
+            watched.append(WatchedAclFile(config.aclfile, accounts))
         else:
             accounts.load_password_files()
     except UserFileError as failure:
         raise ConfigError(
             f"Aborting Redis startup because of ACL errors: {decode_lossless(failure.text)}"
         ) from None
-    if config.aclfile or accounts.file_passwords:
+    if config.aclfile or accounts.password_hashes_by_file:
         watched.append(WatchedPasswords(accounts))
     if config.cluster_secret_file:
-        secrets = WatchedSecrets(config)
+        secrets = WatchedClusterSecrets(config)
         try:
-            config.use_file_secrets(secrets.read())
+            config.set_secrets_from_file(secrets.read())
         except CredentialError as failure:
             raise ConfigError(f"Cannot load cluster-secret-file: {failure}") from None
         watched.append(secrets)

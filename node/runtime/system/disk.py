@@ -51,7 +51,7 @@ class Disk:
         """Make a single write call, and return the number of bytes written."""
         return files.write(descriptor, data)
 
-    def overwrite(self, descriptor: int, data: bytes) -> None:
+    def overwrite_file_start(self, descriptor: int, data: bytes) -> None:
         """Overwrite the start of a file. The data must fit in one sector."""
         files.write_at(descriptor, data, 0)
 
@@ -62,7 +62,7 @@ class Disk:
     def close(self, descriptor: int) -> None:
         files.close(descriptor)
 
-    def duplicate(self, descriptor: int) -> int:
+    def duplicate_descriptor(self, descriptor: int) -> int:
         """Return a second descriptor for an open file."""
         return files.duplicate(descriptor)
 
@@ -94,7 +94,7 @@ class Disk:
         """Wait until a directory's entries are on disk."""
         files.sync_directory(path)
 
-    def give_up(self) -> NoReturn:
+    def exit_on_write_failure(self) -> NoReturn:
         """Exit immediately, because state that must be on disk cannot be written."""
         process.exit_now(1)
 
@@ -115,7 +115,7 @@ class Disk:
         with contextlib.suppress(OSError):
             self.unlink(path)
 
-    def remove(self, path: str, close: Callable[[int], None]) -> None:
+    def unlink_with_deferred_close(self, path: str, close: Callable[[int], None]) -> None:
         """Unlink a large file, and pass its last descriptor to `close`, which frees the blocks."""
         try:
             descriptor = files.open_descriptor(path, os.O_RDONLY)
@@ -131,7 +131,7 @@ class Disk:
             raise
         close(descriptor)
 
-    def replace(
+    def replace_atomically(
         self,
         path: str,
         data: bytes,

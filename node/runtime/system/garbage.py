@@ -41,7 +41,7 @@ class YoungGenerationCollector:
     def __init__(self, chores: Chores, effects: Effects) -> None:
         self._effects = effects
         #: The number of changes when the young objects were last counted.
-        self._dirty_at_last_count = 0
+        self._write_count_at_last_check = 0
         chores.add(
             "garbage_collection", self._step, self._backlog, high_backlog=_COLLECTION_THRESHOLD
         )
@@ -53,11 +53,11 @@ class YoungGenerationCollector:
         the count stays near zero while millions of young values replace old ones, so the number of
         changes is added to it.
         """
-        estimate = gc.get_count()[0] + abs(self._effects.dirty - self._dirty_at_last_count)
+        estimate = gc.get_count()[0] + abs(self._effects.dirty - self._write_count_at_last_check)
         return estimate if estimate > _COLLECTION_THRESHOLD and self.replaces_automatic_gc else 0
 
     def _step(self, is_time_up: Callable[[], bool]) -> bool:
-        self._dirty_at_last_count = self._effects.dirty
+        self._write_count_at_last_check = self._effects.dirty
         if (
             gc.get_count()[0] > _COLLECTION_THRESHOLD
             or len(gc.get_objects(0)) > _COLLECTION_THRESHOLD

@@ -17,7 +17,7 @@ _EVICTION_POLL_INTERVAL_S: Final = 0.02
 _TRIM_COOLDOWN_FACTOR: Final = 10
 #: A thread's stack usually takes 8 MB, which the C library keeps. With less than this available, it
 #: could use up the reserve that writes depend on.
-_THREAD_HEADROOM_BYTES: Final = 64 << 20
+_TRIM_THREAD_MIN_FREE_BYTES: Final = 64 << 20
 
 
 class MemoryMonitor:
@@ -25,10 +25,10 @@ class MemoryMonitor:
 
     def __init__(self, machine: Machine) -> None:
         self._budget = machine.keyspace.budget
-        self._resident = machine.parts[ResidentMemory]
+        self._resident_memory = machine.parts[ResidentMemory]
         process.tune_allocator()
         with closing(process.MemoryGauge()) as gauge:
-            self._baseline_bytes = gauge.read_bytes()
+            self._baseline_bytes = gauge.measure_used_bytes()
 
     @staticmethod
     def is_supported() -> bool:
@@ -37,7 +37,9 @@ class MemoryMonitor:
     async def run(self, sleep_until_tick: Callable[[], Awaitable[None]]) -> None:
         """Watch until cancelled."""
         with closing(process.MemoryGauge()) as gauge:
-            await self._watch(lambda: gauge.read_bytes() - self._baseline_bytes, sleep_until_tick)
+            await self._watch(
+                lambda: gauge.measure_used_bytes() - self._baseline_bytes, sleep_until_tick
+            )
 
     async def _watch(
         self, grown_bytes: Callable[[], int], sleep_until_tick: Callable[[], Awaitable[None]]
@@ -50,17 +52,17 @@ class MemoryMonitor:
                 await trio.sleep(_EVICTION_POLL_INTERVAL_S)
             else:
                 await sleep_until_tick()
-            if clocks.monotonic() >= next_trim_at_s and self._resident.should_trim(
+            if clocks.monotonic() >= next_trim_at_s and self._resident_memory.should_trim(
                 grown_bytes(), _now_ms()
             ):
-                took_s = await self._run_trim()
+                took_s = await self._trim_heap_in_thread()
                 next_trim_at_s = clocks.monotonic() + _TRIM_COOLDOWN_FACTOR * took_s
-                self._resident.record_trim(grown_bytes())
-            self._resident.adjust_budget(grown_bytes(), _now_ms())
+                self._resident_memory.record_trim(grown_bytes())
+            self._resident_memory.adjust_data_limit(grown_bytes(), _now_ms())
 
-    async def _run_trim(self) -> float:
+    async def _trim_heap_in_thread(self) -> float:
         """Trim in a thread. Clients are still served, unless they need the C heap."""
-        if not can_get_memory(_THREAD_HEADROOM_BYTES):
+        if not can_get_memory(_TRIM_THREAD_MIN_FREE_BYTES):
             return _measure_cpu_time(process.release_free_memory)
         try:
             return await threads.run_in_thread(_measure_cpu_time, process.release_free_memory)

@@ -23,7 +23,7 @@ from .disk import Disk
 from .file_lock import SEPARATE_DIRECTORIES_HINT
 
 #: The descriptor of an old version is closed after this many newer versions.
-_OLD_DESCRIPTORS_MAX: Final = 16
+_REPLACED_FILES_OPEN_MAX: Final = 16
 
 
 class NodesFileError(Exception):
@@ -40,7 +40,7 @@ class NodesFile:
         #: PERFORMANCE: the descriptors of old versions, which are closed later. Closing one deletes
         #: that version, which blocks until it has been written to disk. That takes 2-5 ms right
         #: after the file is replaced, but is instant a moment later.
-        self._old_descriptors: deque[int] = deque()
+        self._replaced_file_descriptors: deque[int] = deque()
 
     def load(self) -> StoredCluster | None:
         """Lock and read the file. Return None if it doesn't exist. May raise NodesFileError."""
@@ -85,13 +85,13 @@ class NodesFile:
 
     def save(self, stored: StoredCluster, must_sync: bool) -> None:
         """Replace the file durably."""
-        replace = partial(self._disk.replace, self.path, encode_nodes_conf(stored))
+        replace = partial(self._disk.replace_atomically, self.path, encode_nodes_conf(stored))
         if files.CAN_REPLACE_OPEN_FILES:
             descriptor = replace(must_sync=must_sync, claim=files.try_lock)
             if self._lock_descriptor is not None:
-                self._old_descriptors.append(self._lock_descriptor)
-                if len(self._old_descriptors) > _OLD_DESCRIPTORS_MAX:
-                    files.close(self._old_descriptors.popleft())
+                self._replaced_file_descriptors.append(self._lock_descriptor)
+                if len(self._replaced_file_descriptors) > _REPLACED_FILES_OPEN_MAX:
+                    files.close(self._replaced_file_descriptors.popleft())
             self._lock_descriptor = descriptor
         else:
             self._acquire_lock()
@@ -99,14 +99,14 @@ class NodesFile:
         if must_sync:
             self._disk.sync_directory(os.path.dirname(self.path))
 
-    def give_up(self) -> NoReturn:
+    def exit_on_save_failure(self) -> NoReturn:
         """Exit, because the node must not continue with state that it could not save."""
-        self._disk.give_up()
+        self._disk.exit_on_write_failure()
 
     def close(self) -> None:
         """Release the lock."""
-        while self._old_descriptors:
-            files.close(self._old_descriptors.pop())
+        while self._replaced_file_descriptors:
+            files.close(self._replaced_file_descriptors.pop())
         if self._lock_descriptor is not None:
             files.close(self._lock_descriptor)
             self._lock_descriptor = None

@@ -16,10 +16,10 @@ from .disk import Disk
 from .log import RedisLog
 
 #: The contents are padded to this size, so that each write fully overwrites the previous one.
-_SIZE_BYTES: Final = 128
+_PADDED_FILE_BYTES: Final = 128
 
 
-class PositionFile:
+class AofPositionFile:
     """The position file of one node, created when the first position is recorded."""
 
     def __init__(self, nodes_path: str, boot_id: str, disk: Disk, log: RedisLog) -> None:
@@ -32,7 +32,7 @@ class PositionFile:
         """Return the recorded position, and whether it is guaranteed to be the latest."""
         try:
             with files.open_for_reading(self._path) as file:
-                text = file.read(_SIZE_BYTES).decode("ascii")
+                text = file.read(_PADDED_FILE_BYTES).decode("ascii")
             numbers, _, boot_id = text.strip().partition(" ")
             return LogPosition(*parse_number_pair(numbers)), bool(
                 boot_id
@@ -46,11 +46,13 @@ class PositionFile:
 
     def write(self, position: LogPosition) -> None:
         """Record a position that the AOF has reached."""
-        text = f"{encode_number_pair(position)} {self._boot_id}".ljust(_SIZE_BYTES - 1) + "\n"
+        text = (
+            f"{encode_number_pair(position)} {self._boot_id}".ljust(_PADDED_FILE_BYTES - 1) + "\n"
+        )
         try:
             if self._descriptor is None:
                 self._descriptor = self._disk.open(self._path, os.O_WRONLY | os.O_CREAT)
-            self._disk.overwrite(self._descriptor, text.encode())
+            self._disk.overwrite_file_start(self._descriptor, text.encode())
         except OSError as failure:
             if not self._has_failed:
                 self._log.warning(

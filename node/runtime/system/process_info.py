@@ -17,24 +17,26 @@ class SystemProcess:
     def __init__(self, config_file: ConfigFile | None = None, *, is_shared: bool = False) -> None:
         self.config_file: Final = config_file
         #: Whether the process contains other nodes.
-        self._is_shared = is_shared
-        self._serve_others: Callable[[Session], None] | None = None
-        self._stop: Callable[[int], None] | None = None
+        self._hosts_other_nodes = is_shared
+        self._serve_clients_callback: Callable[[Session], None] | None = None
+        self._stop_callback: Callable[[int], None] | None = None
         self.executable: Final = files.absolute_path(sys.argv[0]) if sys.argv[0] else sys.executable
         self.system_name: Final = process.system_name()
         self.polling_api: Final = polling.POLLING_API_NAME
         self.compiler_version: Final = _compiler_version()
         self.total_memory_bytes: Final = process.total_memory_bytes()
-        self.startup_bytes: Final = self.resident_bytes()
+        self.startup_memory_bytes: Final = self.resident_bytes()
 
-    def connect(self, serve_others: Callable[[Session], None], stop: Callable[[int], None]) -> None:
+    def set_callbacks(
+        self, serve_others: Callable[[Session], None], stop: Callable[[int], None]
+    ) -> None:
         """Set the callbacks that serve other clients and stop the node."""
-        self._serve_others, self._stop = serve_others, stop
+        self._serve_clients_callback, self._stop_callback = serve_others, stop
 
     def serve_other_clients(self, session: Session) -> None:
         """Serve other clients during a long command of `session`."""
-        if self._serve_others is not None:
-            self._serve_others(session)
+        if self._serve_clients_callback is not None:
+            self._serve_clients_callback(session)
 
     def sleep(self, seconds: float) -> None:
         """Block the whole node."""
@@ -42,7 +44,7 @@ class SystemProcess:
 
     def crash(self) -> None:
         """Crash for DEBUG SEGFAULT. Raise CommandError if the process contains other nodes."""
-        if self._is_shared:
+        if self._hosts_other_nodes:
             raise CommandError(
                 b"ERR This node shares its process with other nodes, which would also terminate"
             )
@@ -50,8 +52,8 @@ class SystemProcess:
 
     def stop(self, exit_code: int) -> None:
         """Start an orderly shutdown."""
-        if self._stop is not None:
-            self._stop(exit_code)
+        if self._stop_callback is not None:
+            self._stop_callback(exit_code)
 
     @property
     def process_id(self) -> int:

@@ -37,7 +37,7 @@ def format_title(config: Config, name: str, config_path: str) -> str:
     values = {
         "title": name,
         "listen-addr": f"{host}:{port}" if port else config.unixsocket or "",
-        "server-mode": "" if config.mode == "standalone" else f"[{config.mode}]",
+        "server-mode": "" if config.server_mode == "standalone" else f"[{config.server_mode}]",
         "port": str(config.port),
         "tls-port": str(config.tls_port),
         "unixsocket": config.unixsocket or "",

@@ -40,7 +40,7 @@ class Credential(Protocol[T]):
     def read(self) -> T:
         """Return the current contents, or raise CredentialError. This runs in a thread."""
 
-    def prepare(self, contents: T) -> Callable[[], None]:
+    def make_applier(self, contents: T) -> Callable[[], None]:
         """Validate the contents in a thread, and return a function that applies them.
 
         Both steps may raise CredentialError.
@@ -63,8 +63,8 @@ class CredentialReloader:
     ) -> None:
         self._credential = credential
         self._machine = machine
-        self._flush = flush
-        self._state = machine.parts[RequestStats].credential_reloads[credential.kind] = (
+        self._disconnect_closed_clients = flush
+        self._reload_stats = machine.parts[RequestStats].credential_reloads[credential.kind] = (
             CredentialReloadStats()
         )
 
@@ -92,21 +92,21 @@ class CredentialReloader:
             await trio.sleep(DEBOUNCE_S)
             if new != await _in_thread(credential.read):
                 return
-            apply = await _in_thread(lambda: credential.prepare(new))
+            apply = await _in_thread(lambda: credential.make_applier(new))
             if new != await _in_thread(credential.read):
-                # `prepare` may have opened the files again, and seen parts of a later version.
+                # `make_applier` may have opened the files again, and seen parts of a later version.
                 return
             if credential.loaded_contents() is not old:
                 # A command such as ACL SAVE or CONFIG SET ran in the meantime, and is more recent.
                 return
             update_clock(self._machine.clock)
             apply()
-            self._flush()
-            self._state.count += 1
+            self._disconnect_closed_clients()
+            self._reload_stats.count += 1
             self._machine.log.notice(f"Reloaded the credentials ({credential.kind}).")
-        elif self._state.error:
+        elif self._reload_stats.error:
             self._machine.log.notice(f"The credential files ({credential.kind}) are valid again.")
-        self._state.error = ""
+        self._reload_stats.error = ""
 
     async def _report_if_hung(self) -> None:
         # The read isn't abandoned, because each further attempt would leak another thread.
@@ -114,9 +114,9 @@ class CredentialReloader:
         self._record_failure(f"reading the files takes more than {READ_TIMEOUT_S:g} seconds")
 
     def _record_failure(self, reason: str) -> None:
-        if reason != self._state.error:
-            self._state.error = reason
-            self._state.failure_count += 1
+        if reason != self._reload_stats.error:
+            self._reload_stats.error = reason
+            self._reload_stats.failure_count += 1
             self._machine.log.warning(
                 f"Cannot reload the credentials ({self._credential.kind}), so the previous ones "
                 f"stay in effect: {reason}"

@@ -13,7 +13,7 @@ from ...extensions.work import DoneCallback
 from ...platforms import sockets, threads
 
 
-class ReaderRegistry(Protocol):
+class DescriptorWatcher(Protocol):
     """The interface of the data plane for watching descriptors."""
 
     def add_reader(self, descriptor: int, on_readable: Callable[[], None]) -> None:
@@ -26,7 +26,7 @@ class ReaderRegistry(Protocol):
 class LoopWaker:
     """Wakes the event loop from any thread. The loop calls one queued function per pass."""
 
-    def __init__(self, plane: ReaderRegistry) -> None:
+    def __init__(self, plane: DescriptorWatcher) -> None:
         #: The channel holds one byte for each of these functions.
         self.pending_callbacks: deque[Callable[[], object]] = deque()
         self._read_descriptor, self._write_descriptor = sockets.open_wakeup_channel()
@@ -62,32 +62,34 @@ class LoopWaker:
 class WorkerThreadPool:
     """A pool of threads that are started on demand."""
 
-    def __init__(self, plane: ReaderRegistry, name: str, count: int) -> None:
+    def __init__(self, plane: DescriptorWatcher, name: str, count: int) -> None:
         self._plane: Final = plane
         self._pool: Final = threads.Pool(name)
         self._max_threads = count
         self._unfinished_job_count = 0
-        self._wakeup: LoopWaker | None = None
+        self._loop_waker: LoopWaker | None = None
 
-    def begin(self, job: Callable[[], Any], done: DoneCallback) -> None:
+    def start_offset(self, job: Callable[[], Any], done: DoneCallback) -> None:
         """Run a job in a thread; the loop calls `done` with its result or its failure."""
-        self._wakeup = wakeup = self._wakeup or LoopWaker(self._plane)
+        self._loop_waker = wakeup = self._loop_waker or LoopWaker(self._plane)
         self._pool.grow_to(min(self._unfinished_job_count + 1, self._max_threads))
         self._unfinished_job_count += 1
-        self._pool.submit(job, partial(self._report, wakeup, done))
+        self._pool.submit(job, partial(self._post_result_to_loop, wakeup, done))
 
-    def _report(
+    def _post_result_to_loop(
         self, wakeup: LoopWaker, done: DoneCallback, result: Any, failure: BaseException | None
     ) -> bool:
-        return wakeup.schedule(partial(self._finish, done, result, failure))
+        return wakeup.schedule(partial(self._deliver_result, done, result, failure))
 
-    def _finish(self, done: DoneCallback, result: Any, failure: BaseException | None) -> None:
+    def _deliver_result(
+        self, done: DoneCallback, result: Any, failure: BaseException | None
+    ) -> None:
         self._unfinished_job_count -= 1
         done(result, failure)
 
     def close(self, *, wait: bool) -> None:
         """Stop the threads, optionally waiting for their jobs. Results are discarded."""
         self._pool.close(waits=wait)
-        if self._wakeup is not None:
-            self._wakeup.close()
-            self._wakeup = None
+        if self._loop_waker is not None:
+            self._loop_waker.close()
+            self._loop_waker = None

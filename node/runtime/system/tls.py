@@ -91,7 +91,7 @@ def make_contexts(config: Config) -> TlsContexts:
 def _server_context(config: Config, verify_mode: ssl.VerifyMode) -> ssl.SSLContext:
     server = _base_context(config, ssl.PROTOCOL_TLS_SERVER)
     server.verify_mode = verify_mode
-    _load_server_identity(server, config)
+    _load_server_certificate(server, config)
     if config.tls_dh_params_file:
         _apply_tls_setting("DH parameters", config.tls_dh_params_file, server.load_dh_params)
     if config.tls_prefer_server_ciphers:
@@ -109,20 +109,20 @@ def _client_context(config: Config) -> ssl.SSLContext:
     client.check_hostname = False
     client.verify_mode = ssl.CERT_REQUIRED
     if config.tls_client_cert_file:
-        _load_identity(
+        _load_certificate_and_key(
             client,
             config.tls_client_cert_file,
             config.tls_client_key_file or config.tls_client_cert_file,
             config.tls_client_key_file_pass or "",
         )
     else:
-        _load_server_identity(client, config)
+        _load_server_certificate(client, config)
     return client
 
 
-def _load_server_identity(context: ssl.SSLContext, config: Config) -> None:
+def _load_server_certificate(context: ssl.SSLContext, config: Config) -> None:
     certificate, key = config.tls_cert_file or "", config.tls_key_file or ""
-    _load_identity(context, certificate, key, config.tls_key_file_pass or "")
+    _load_certificate_and_key(context, certificate, key, config.tls_key_file_pass or "")
 
 
 def _base_context(config: Config, protocol: int) -> ssl.SSLContext:
@@ -157,7 +157,9 @@ def _version_range(text: str | None) -> tuple[ssl.TLSVersion, ssl.TLSVersion]:
     return versions[indexes[0]], versions[indexes[-1]]
 
 
-def _load_identity(context: ssl.SSLContext, certificate: str, key: str, password: str) -> None:
+def _load_certificate_and_key(
+    context: ssl.SSLContext, certificate: str, key: str, password: str
+) -> None:
     for path in (certificate, key):
         if not files.exists(path):
             raise TlsSetupError(f"Failed to load certificate or key: {path}: no such file")
@@ -228,11 +230,11 @@ async def _handshake_or_close(stream: "trio.SSLStream[_Stream]") -> "trio.SSLStr
         await trio.aclose_forcefully(stream)
         raise
     finally:
-        _break_reference_cycle(stream)
+        _break_stream_reference_cycle(stream)
     return stream
 
 
-def _break_reference_cycle(stream: "trio.SSLStream[_Stream]") -> None:
+def _break_stream_reference_cycle(stream: "trio.SSLStream[_Stream]") -> None:
     """Remove the reference that a stream has to itself, which only its handshake needs.
 
     A server doesn't collect cycles among old objects (see `garbage.py`), so each link would leak
@@ -265,11 +267,11 @@ class TlsSocket(sockets.Socket):
         #: The number of plaintext bytes that are already encrypted in `_unsent`, but were reported
         #: as unsent. This makes the caller retry; otherwise, nothing would wait for the socket to
         #: become writable.
-        self._encrypted_unreported_bytes = 0
+        self._buffered_plaintext_bytes = 0
         self._is_at_eof = False
 
     @property
-    def has_early_data(self) -> bool:
+    def has_data_after_handshake(self) -> bool:
         """Whether data arrived together with the end of the handshake."""
         return bool(self._incoming.pending or self._tls.pending())
 
@@ -307,9 +309,9 @@ class TlsSocket(sockets.Socket):
 
         If some are left, the next call must start with exactly those bytes.
         """
-        already_encrypted_bytes = self._encrypted_unreported_bytes
+        already_encrypted_bytes = self._buffered_plaintext_bytes
         self._flush()
-        self._encrypted_unreported_bytes = 0
+        self._buffered_plaintext_bytes = 0
         if already_encrypted_bytes == len(data):
             return already_encrypted_bytes
         taken = already_encrypted_bytes + self._tls.write(
@@ -318,7 +320,7 @@ class TlsSocket(sockets.Socket):
         try:
             self._flush()
         except (BlockingIOError, InterruptedError):
-            self._encrypted_unreported_bytes = 1
+            self._buffered_plaintext_bytes = 1
             return taken - 1
         return taken
 

@@ -9,7 +9,7 @@ import pytest
 import trustme
 
 from clustrio.node.platforms import children
-from clustrio.tools.admin.importing.marker import FINISH_REQUEST_KEY, decode_untrusted
+from clustrio.tools.admin.importing.marker import FINISH_REQUEST_KEY, decode_marker_untrusted
 from clustrio.tools.common.wire import RespConnection, connect
 from clustrio.tools.local.ports import reserve_port
 
@@ -54,7 +54,7 @@ def target() -> Iterator[ServerProcess]:
 
 
 def has_confirmed_cutover(target: ServerProcess) -> bool:
-    marker = decode_untrusted(call(target, "GET", _MARKER_KEY))
+    marker = decode_marker_untrusted(call(target, "GET", _MARKER_KEY))
     return marker is not None and marker.is_ready_for_cutover
 
 

@@ -5,14 +5,14 @@ import random
 import pytest
 from attrs import evolve
 
-from clustrio.tools.admin.failures import ClassifiedError
+from clustrio.tools.admin.failures import AdminErrorWithKind
 from clustrio.tools.admin.importing import backlog as limits
 from clustrio.tools.admin.importing.backlog import UNKNOWN_TIME, Backlog, batch_by_size
 from clustrio.tools.admin.importing.marker import (
     ImportMarker,
     SourceShard,
     check_resumable,
-    decode_untrusted,
+    decode_marker_untrusted,
     describe_lost_keys,
 )
 from clustrio.tools.admin.importing.progress import Progress
@@ -26,10 +26,10 @@ def _synced_backlog() -> Backlog:
     """Return a backlog whose first pass is complete, as of time 2."""
     backlog = Backlog(UNKNOWN_TIME, has_tracking=True)
     _poll(backlog, 1)
-    backlog.full_scans.start()
+    backlog.full_scan_schedule.start()
     _poll(backlog, 2)
-    assert backlog.synced_at == UNKNOWN_TIME
-    backlog.full_scans.finish()
+    assert backlog.synced_up_to_time == UNKNOWN_TIME
+    backlog.full_scan_schedule.finish()
     return backlog
 
 
@@ -41,50 +41,50 @@ def test_import_backlog_never_understates_lag(seed: int) -> None:
         keys = [b"%d" % rng.randrange(900) for _ in range(rng.randrange(40))]
         for key in keys:
             uncopied.setdefault(key, now - 0.5)
-        backlog.invalidate(keys)
+        backlog.record_invalidation(keys)
         _poll(backlog, now)
         if rng.random() < 0.3:
-            for key in (batch := backlog.dirty.next_batch()):
+            for key in (batch := backlog.dirty_keys.next_batch()):
                 if key.endswith(b"7"):
                     backlog.postpone_large_key(key, limits.BATCH_BYTES // 20)
                 else:
                     del uncopied[key]
-            backlog.dirty.remove(batch)
+            backlog.dirty_keys.remove(batch)
         if rng.random() < 0.1:
             backlog.large_keys.remove(batch := backlog.large_keys.next_batch())
             for key in batch:
                 del uncopied[key]
-        assert backlog.synced_at == min(uncopied.values(), default=now + 0.5) - 0.5
+        assert backlog.synced_up_to_time == min(uncopied.values(), default=now + 0.5) - 0.5
 
 
 def test_import_cutover_requires_idle_source_and_empty_backlog() -> None:
     backlog = _synced_backlog()
     assert backlog.not_ready_reason() == ""
-    backlog.invalidate([b"key"])
+    backlog.record_invalidation([b"key"])
     _poll(backlog, 3, set=1)
     assert "write commands" in backlog.not_ready_reason()
     _poll(backlog, 4, set=1)
     assert "copying" in backlog.not_ready_reason()
-    backlog.dirty.remove([b"key"])
+    backlog.dirty_keys.remove([b"key"])
     assert backlog.not_ready_reason() == ""
 
 
 def test_untracked_stream_command_during_import_sweep_schedules_another_sweep() -> None:
     backlog = _synced_backlog()
-    backlog.streams.record(0, b"stream", 1)
+    backlog.stream_checksums.record(0, b"stream", 1)
     _poll(backlog, 3, xadd=1)
-    assert not backlog.is_paced_work_due(3, is_urgent=True)
+    assert not backlog.is_throttled_copy_due(3, is_urgent=True)
     _poll(backlog, 4, xadd=1, xack=1)
     assert backlog.next_stream_batch() == [(0, b"stream")]
     assert backlog.keys_expected_in_sync(0, [b"stream", b"other"]) == [b"other"]
     _poll(backlog, 5, xadd=1, xack=2)
-    assert backlog.synced_at == 3
+    assert backlog.synced_up_to_time == 3
     backlog.finish_stream_batch()
-    assert backlog.synced_at == 4
-    backlog.delay_paced_work(5, 6)
-    assert not backlog.is_paced_work_due(24, is_urgent=False)
-    assert backlog.is_paced_work_due(24, is_urgent=True)
-    assert backlog.is_paced_work_due(25, is_urgent=False)
+    assert backlog.synced_up_to_time == 4
+    backlog.delay_throttled_copy(5, 6)
+    assert not backlog.is_throttled_copy_due(24, is_urgent=False)
+    assert backlog.is_throttled_copy_due(24, is_urgent=True)
+    assert backlog.is_throttled_copy_due(25, is_urgent=False)
 
 
 @pytest.mark.parametrize("cause", ["flush", "swapdb", "resetstat", "many keys", "many streams"])
@@ -93,14 +93,14 @@ def test_import_schedules_full_scan_for_untrackable_changes(cause: str) -> None:
     names = (b"%010000d" % number for number in range(3000))
     calls = {"swapdb": {"swapdb": 1}, "resetstat": {"info": 1}, "many streams": {"xack": 1}}
     if cause in ("flush", "many keys"):
-        backlog.invalidate(None if cause == "flush" else names)
+        backlog.record_invalidation(None if cause == "flush" else names)
     elif cause == "many streams":
         for name in names:
-            backlog.streams.record(0, name, 1)
+            backlog.stream_checksums.record(0, name, 1)
     _poll(backlog, 3, **calls.get(cause, {}))
-    assert backlog.full_scans.can_start
-    assert backlog.synced_at == 2
-    assert len(backlog.dirty.entries) + len(backlog.streams.checksums) < 3000
+    assert backlog.full_scan_schedule.can_start
+    assert backlog.synced_up_to_time == 2
+    assert len(backlog.dirty_keys.entries) + len(backlog.stream_checksums.checksums) < 3000
 
 
 def test_import_batches_are_limited_by_key_count_and_bytes() -> None:
@@ -135,7 +135,7 @@ def test_follower_resumes_only_unfinished_import_from_same_source(
     check_resumable(
         ImportMarker("old:1", "id", request="token", obstacle="busy"), "old:1", "2 keys"
     )
-    with pytest.raises(ClassifiedError) as raised:
+    with pytest.raises(AdminErrorWithKind) as raised:
         check_resumable(marker, "old:1", "2 keys")
     assert raised.value.kind == kind
 
@@ -143,13 +143,15 @@ def test_follower_resumes_only_unfinished_import_from_same_source(
 def test_import_marker_round_trips_and_invalid_input_decodes_to_none() -> None:
     marker = ImportMarker("old:1", "id", [SourceShard("a", "0-99", 1)])
     encoded = marker.encode().encode()
-    assert decode_untrusted(encoded) == marker
+    assert decode_marker_untrusted(encoded) == marker
     for value in (b"", b"[]", b"{}", b"\xff", b"[" * 9999, encoded.replace(b"0-99", b"x"), None):
-        assert decode_untrusted(value) is None
-    assert decode_untrusted(encoded.replace(b"old", rb"\ud800")) is None
+        assert decode_marker_untrusted(value) is None
+    assert decode_marker_untrusted(encoded.replace(b"old", rb"\ud800")) is None
 
 
 def test_import_progress_text_includes_remaining_time() -> None:
-    progress = Progress(passes=1, keys_copied=250, step_keys_done=250, step_keys_total=1000)
+    progress = Progress(
+        full_copy_count=1, keys_copied=250, phase_keys_done=250, phase_keys_total=1000
+    )
     expected = "copying: 250 keys copied, 25% of pass 1, about 1:30 remaining, lag unknown"
     assert progress.text(30) == expected

@@ -16,7 +16,7 @@ import pytest
 
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
 
 from ...support.engines import REDIS_8_8, VALKEY_9_1
@@ -77,7 +77,7 @@ def _running_deployment(description: str, acl_file: Path) -> Iterator[Deployment
             seed=1,
             # Define the user in a file, so that it survives a restart.
             options={"aclfile": str(acl_file)},
-            _internal=NO_RELAY,
+            _internal=NO_RELAY_OPTIONS,
         )
     with deployment:
         yield deployment

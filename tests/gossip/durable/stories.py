@@ -31,7 +31,7 @@ from clustrio.gossip.durable.turn import Event
 from clustrio.tools.laboratory.sim.durable.moves import migrate_slots
 from clustrio.tools.laboratory.sim.durable.node import ClientReply, Envelope, Node
 from clustrio.tools.laboratory.sim.durable.shutdown import stop_gracefully
-from clustrio.tools.laboratory.sim.durable.swarm import Options, draw_options
+from clustrio.tools.laboratory.sim.durable.swarm import Options, options_from_seed
 from clustrio.tools.laboratory.sim.durable.world import World as Simulated
 
 FAULT_FREE_OPTIONS: dict[str, object] = {
@@ -84,15 +84,17 @@ class World(Simulated):
         self.recorded_events.append((self.queue.now, node.name, event))
         super().on_event(node, event)
 
-    def on_answer(self, node: Node, answer: ClientReply) -> None:
-        if answer[0].client in self.open:
+    def on_reply(self, node: Node, answer: ClientReply) -> None:
+        if answer[0].client in self.pending_requests:
             reply = Reply(answer[0].client, answer[1])
             self.recorded_events.append((self.queue.now, node.name, reply))
         super().on_answer(node, answer)
 
     def close_clients(self, clients: set[int]) -> None:
-        for client in sorted(clients & self.open.keys()):
-            self.recorded_events.append((self.queue.now, self.open[client][1].name, Broken(client)))
+        for client in sorted(clients & self.pending_requests.keys()):
+            self.recorded_events.append(
+                (self.queue.now, self.pending_requests[client][1].name, Broken(client))
+            )
         super().close_clients(clients)
 
 
@@ -121,7 +123,9 @@ class Story:
         ]
 
     def on_shards(self, names: list[str], options: dict[str, str]) -> str:
-        drawn = draw_options(0, {**FAULT_FREE_OPTIONS, "sizes": tuple(int(name) for name in names)})
+        drawn = options_from_seed(
+            0, {**FAULT_FREE_OPTIONS, "sizes": tuple(int(name) for name in names)}
+        )
         for name, text in options.items():
             field = "has_witness" if name == "witness" else name
             kind = type(getattr(drawn, field))
@@ -203,13 +207,13 @@ class Story:
 
         network.transform_message = through
         for link_id, _ in list(node.replicas.values()):
-            network.reset(node, link_id)
+            network.reset_connection(node, link_id)
 
     def on_fill(self, names: list[str], options: dict[str, str]) -> None:
         node = self.world.node(names[0])
         assert node.member is not None
         node.disk_delay_ms = 1 << 40
-        node.member.set_disk_writable(can_write=False)
+        node.member.set_disk_writable(is_writable=False)
 
     def on_heal(self, names: list[str], options: dict[str, str]) -> None:
         self.world.network.heal_all()
@@ -219,7 +223,7 @@ class Story:
     def _change(self, name: str, change: ShardChange) -> str | None:
         node = self.world.node(name)
         assert node.member is not None
-        refusal, outputs = node.member.apply_change(change, node.now)
+        refusal, outputs = node.member.apply_config_change(change, node.now)
         node.apply_outputs(outputs)
         return refusal
 
@@ -286,9 +290,12 @@ def _format_node(node: Node) -> str:
         return ""
     state = node.member.state
     role = state.role.value if node.is_up else "down"
-    parts = [node.name, role, f"term={state.term}", f"log={state.end}"]
+    parts = [node.name, role, f"term={state.term}", f"log={state.log_end}"]
     if state.primary_state is not None and node.is_up:
-        parts += [f"committed={state.primary_state.committed}", f"members={','.join(node.members)}"]
-    if state.is_incomplete:
+        parts += [
+            f"committed={state.primary_state.commit_offset}",
+            f"members={','.join(node.members)}",
+        ]
+    if state.is_log_incomplete:
         parts.append("incomplete")
     return " ".join(parts)

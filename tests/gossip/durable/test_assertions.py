@@ -21,31 +21,31 @@ AFTER_PROMISES_MS = 5_000
 
 
 def make_primary(term: int = 1, opened_at: int = 10) -> Member:
-    node = make_member(HardState(promised=term))
+    node = make_member(HardState(promised_term=term))
     node.state.role = Role.PRIMARY
-    node.state.primary_state = PrimaryState(AFTER_PROMISES_MS, opened_at=opened_at)
+    node.state.primary_state = PrimaryState(AFTER_PROMISES_MS, term_start_offset=opened_at)
     return node
 
 
 def append_config_entry(node: Member, outputs: Outputs) -> None:
-    assert outputs.append is not None
-    node.on_log_appended(110, (ConfigEntry(100, 110, outputs.append),), AFTER_PROMISES_MS)
+    assert outputs.record_to_append is not None
+    node.on_log_appended(110, (ConfigEntry(100, 110, outputs.record_to_append),), AFTER_PROMISES_MS)
 
 
 def vote_twice() -> Outputs:
-    return make_member(HardState(promised=2)).step(
+    return make_member(HardState(promised_term=2)).step(
         "b", VoteRequest(2, LogPosition(1, 100), None), AFTER_PROMISES_MS
     )
 
 
 def vote_without_comparing_logs() -> Outputs:
-    return make_member(HardState(promised=1)).step(
+    return make_member(HardState(promised_term=1)).step(
         "b", VoteRequest(2, LogPosition(1, 50), None), AFTER_PROMISES_MS
     )
 
 
 def ack_after_vote() -> Outputs:
-    node = make_member(HardState(promised=1))
+    node = make_member(HardState(promised_term=1))
     node.state.primary_id, node.state.is_attached = "c", True
     node.step("b", VoteRequest(2, LogPosition(1, 100), None), AFTER_PROMISES_MS)
     return node.on_log_written(100, AFTER_PROMISES_MS)
@@ -54,12 +54,12 @@ def ack_after_vote() -> Outputs:
 def commit_old_terms() -> Outputs:
     node = make_primary(term=2, opened_at=200)
     outputs = node.step("b", Ack(2, 100, True), AFTER_PROMISES_MS)
-    assert node.committed == 0
+    assert node.commit_offset == 0
     return outputs
 
 
 def two_member_changes() -> Outputs:
-    error, outputs = make_primary().apply_change(AddShardSlots(2), AFTER_PROMISES_MS)
+    error, outputs = make_primary().apply_config_change(AddShardSlots(2), AFTER_PROMISES_MS)
     assert error is not None
     return outputs
 
@@ -67,7 +67,7 @@ def two_member_changes() -> Outputs:
 def notify_before_handover_commits() -> Outputs:
     node = make_primary()
     node.step("b", Ack(1, 100, True), AFTER_PROMISES_MS)
-    append_config_entry(node, node.give(1, "other", "copy", AFTER_PROMISES_MS)[1])
+    append_config_entry(node, node.hand_over_slots(1, "other", "copy", AFTER_PROMISES_MS)[1])
     return node.tick(AFTER_PROMISES_MS)
 
 
@@ -89,8 +89,10 @@ def test_durable_member_with_injected_bug_fails_assertion_instead_of_acting(
     with inject_bugs(BUGS[action.__name__]):
         outputs = action()
     assert AssertionFailed(rule) in outputs.events
-    assert outputs.append is None
-    assert not any(isinstance(send.message, Vote | Ack | HandoverOffer) for send in outputs.send)
+    assert outputs.record_to_append is None
+    assert not any(
+        isinstance(send.message, Vote | Ack | HandoverOffer) for send in outputs.messages_to_send
+    )
 
 
 def test_step_down_demotes_durable_primary_and_is_no_op_for_follower() -> None:

@@ -5,13 +5,13 @@ rejected.
 import pytest
 
 from clustrio.gossip.durable.encoding import (
-    encode_entry,
+    encode_config_entry,
     encode_hard_state,
-    encode_record,
+    encode_shard_config,
     encode_witness_state,
-    parse_entry,
+    parse_config_entry,
     parse_hard_state,
-    parse_record,
+    parse_shard_config,
     parse_witness_state,
 )
 from clustrio.gossip.durable.records import (
@@ -41,14 +41,18 @@ RECORD = ShardConfig(
 
 @pytest.mark.parametrize("config", [RECORD, ShardConfig(ConfigVersion(1, 1), ("a",), 0)])
 def test_shard_config_and_config_entry_encodings_round_trip(config: ShardConfig) -> None:
-    assert parse_record(encode_record(config)) == config
+    assert parse_shard_config(encode_shard_config(config)) == config
     entry = ConfigEntry(120, 1 << 40, config)
-    assert parse_entry(encode_entry(entry)) == entry
+    assert parse_config_entry(encode_config_entry(entry)) == entry
 
 
 def test_hard_state_and_witness_state_encodings_round_trip() -> None:
     hard_state = HardState(
-        7, LogPosition(6, 1 << 40), is_incomplete=True, requires_fsync=True, promise_ms=2_000
+        7,
+        LogPosition(6, 1 << 40),
+        is_log_incomplete=True,
+        requires_fsync=True,
+        max_promise_ms=2_000,
     )
     assert parse_hard_state(encode_hard_state(hard_state)) == hard_state
     witness_state = WitnessState(ConfigVersion(4, 9), 7, 3, "a" * 40)
@@ -56,22 +60,22 @@ def test_hard_state_and_witness_state_encodings_round_trip() -> None:
     assert parse_witness_state(encode_witness_state(WitnessState())) == WitnessState()
 
 
-@pytest.mark.parametrize("index", range(len(encode_record(RECORD))))
+@pytest.mark.parametrize("index", range(len(encode_shard_config(RECORD))))
 @pytest.mark.parametrize("word", ["", "-1", "9" * 20, "1.2.3", "5-3", "16384", "a b", "٣"])
 def test_corrupt_shard_config_is_rejected_or_still_round_trips(index: int, word: str) -> None:
-    tokens = encode_record(RECORD)
+    tokens = encode_shard_config(RECORD)
     tokens[index] = word
     try:
-        config = parse_record(tokens)
+        config = parse_shard_config(tokens)
     except ValueError:
         return
-    assert parse_record(encode_record(config)) == config
+    assert parse_shard_config(encode_shard_config(config)) == config
 
 
 @pytest.mark.parametrize(
     "words", [[], ["version"], ["version", "1.1"], ["promised", "1", "x", "2"]]
 )
 def test_durable_state_parsers_reject_missing_and_unknown_fields(words: list[str]) -> None:
-    for parse in (parse_record, parse_hard_state, parse_witness_state):
+    for parse in (parse_shard_config, parse_hard_state, parse_witness_state):
         with pytest.raises(ValueError, match=r"missing|name-value pairs|not a number"):
             parse(words)

@@ -4,11 +4,15 @@ prove nothing.
 
 import pytest
 
-from clustrio.tools.laboratory.sim.bug_injection import inject_bugs, skip_assertions
+from clustrio.tools.laboratory.sim.bug_injection import disable_core_assertions, inject_bugs
+from clustrio.tools.laboratory.sim.durable.bug_searches import (
+    BUG_SEARCHES,
+    ROLLING_RESTART_OPTIONS,
+    SCENARIO_FILE_BY_RARE_BUG,
+)
 from clustrio.tools.laboratory.sim.durable.bugs import BUGS
-from clustrio.tools.laboratory.sim.durable.hunts import HUNTS, ROLLING_RESTARTS, STORY_BY_RARE_BUG
 from clustrio.tools.laboratory.sim.durable.run import Run
-from clustrio.tools.laboratory.sim.durable.swarm import draw_options
+from clustrio.tools.laboratory.sim.durable.swarm import options_from_seed
 from clustrio.tools.laboratory.sim.verdict import Verdict
 
 from ...support.gossip_stories import STORY_DIRECTORY, rerun_story
@@ -24,13 +28,15 @@ CANARY_BUGS = (
 
 
 def test_every_injectable_durable_bug_has_a_search_or_a_story() -> None:
-    assert HUNTS.keys() | STORY_BY_RARE_BUG.keys() == BUGS.keys()
+    assert BUG_SEARCHES.keys() | SCENARIO_FILE_BY_RARE_BUG.keys() == BUGS.keys()
 
 
-@pytest.mark.parametrize("bug", STORY_BY_RARE_BUG)
+@pytest.mark.parametrize("bug", SCENARIO_FILE_BY_RARE_BUG)
 def test_story_output_changes_when_its_durable_bug_is_injected(bug: str) -> None:
-    written = (STORY_DIRECTORY.parent / "durable" / f"{STORY_BY_RARE_BUG[bug]}.txt").read_text()
-    with inject_bugs(BUGS[bug], skip_assertions):
+    written = (
+        STORY_DIRECTORY.parent / "durable" / f"{SCENARIO_FILE_BY_RARE_BUG[bug]}.txt"
+    ).read_text()
+    with inject_bugs(BUGS[bug], disable_core_assertions):
         assert rerun_story(written, Story().perform) != written
 
 
@@ -38,24 +44,26 @@ def test_story_output_changes_when_its_durable_bug_is_injected(bug: str) -> None
 @pytest.mark.parametrize("first", range(0, 20, 10))
 def test_random_durable_simulations_violate_no_guarantees(first: int) -> None:
     for seed in range(first, first + 10):
-        outcome = Run(draw_options(seed)).run()
-        assert outcome.verdict is Verdict.OK, f"{outcome.line}\n{outcome.details}"
+        outcome = Run(options_from_seed(seed)).run()
+        assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"
 
 
 @pytest.mark.slow
 def test_simulated_rolling_restart_of_durable_shard_stalls_no_requests() -> None:
-    outcome = Run(draw_options(0, {**ROLLING_RESTARTS, "copy_ms": 300, "copy_share": 1.0})).run()
-    assert outcome.verdict is Verdict.OK, f"{outcome.line}\n{outcome.details}"
+    outcome = Run(
+        options_from_seed(0, {**ROLLING_RESTART_OPTIONS, "copy_ms": 300, "copy_share": 1.0})
+    ).run()
+    assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"
 
 
 @pytest.mark.slow
 @pytest.mark.nightly
 @pytest.mark.parametrize("bug", CANARY_BUGS)
 def test_durable_simulation_finds_injected_bug_within_seed_budget(bug: str) -> None:
-    hunt = HUNTS[bug]
+    hunt = BUG_SEARCHES[bug]
     outcomes = (
-        Run(draw_options(seed, {**hunt.overrides, "bug": bug})).run()
+        Run(options_from_seed(seed, {**hunt.option_overrides, "bug": bug})).run()
         for seed in range(hunt.seed_count)
     )
     found = next(outcome for outcome in outcomes if outcome.verdict is not Verdict.OK)
-    assert found.checker == hunt.checker, found.line
+    assert found.failed_checker == hunt.checker_name, found.summary_line

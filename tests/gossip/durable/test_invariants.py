@@ -15,10 +15,10 @@ from .test_core import make_member
 @pytest.fixture
 def primary() -> Member:
     """A primary whose log ends at offset 100, and is committed up to offset 50."""
-    node = make_member(HardState(promised=1))
-    node.state.role, node.state.primary_state = Role.PRIMARY, PrimaryState(0, opened_at=10)
+    node = make_member(HardState(promised_term=1))
+    node.state.role, node.state.primary_state = Role.PRIMARY, PrimaryState(0, term_start_offset=10)
     node.step("b", Ack(1, 50, True), 1)
-    assert node.committed == 50
+    assert node.commit_offset == 50
     return node
 
 
@@ -46,4 +46,4 @@ def test_broken_durable_invariant_raises_in_this_and_next_step(
 def test_acks_beyond_log_end_do_not_advance_commit_offset_past_it(primary: Member) -> None:
     for sender in ("b", "c"):
         primary.step(sender, Ack(1, 1000, True), 2)
-    assert primary.committed == 100
+    assert primary.commit_offset == 100

@@ -4,7 +4,7 @@ import hiredis
 import pytest
 
 from clustrio.node.client.channel import Reply
-from clustrio.node.client.exchange import (
+from clustrio.node.client.cluster_request import (
     ClusterRequest,
     ConnectionLost,
     Done,
@@ -29,7 +29,7 @@ def next_step(exchange: ClusterRequest) -> Send | Done | ConnectionLost:
 
     This is a function because mypy assumes that attributes don't change.
     """
-    return exchange.step
+    return exchange.next_step
 
 
 def make_get_exchange(
@@ -42,85 +42,87 @@ def test_client_follows_moved_and_remembers_new_slot_owner() -> None:
     topology = Topology([A, B])
     first = make_get_exchange(topology)
     assert next_step(first) == Send(A, (GET,))
-    first.answered([reply_error(f"MOVED {SLOT} c:3")])
+    first.on_replies([reply_error(f"MOVED {SLOT} c:3")])
     assert next_step(first) == Send(C, (GET,))
     assert topology.is_outdated
-    first.answered([b"value"])
+    first.on_replies([b"value"])
     assert next_step(first) == Done([b"value"])
-    assert make_get_exchange(topology).step == Send(C, (GET,))
+    assert make_get_exchange(topology).next_step == Send(C, (GET,))
 
 
 def test_client_follows_ask_for_one_request_only() -> None:
     topology = Topology([A, B])
     first = make_get_exchange(topology)
-    first.answered([reply_error(f"ASK {SLOT} b:2")])
+    first.on_replies([reply_error(f"ASK {SLOT} b:2")])
     assert next_step(first) == Send(B, [["ASKING"], GET], is_asking=True)
-    first.answered([b"OK", reply_error("TRYAGAIN Multiple keys request during rehashing of slot")])
-    assert next_step(first) == Send(B, [["ASKING"], GET], pause_ms=20, is_asking=True)
-    first.answered([b"OK", b"value"])
+    first.on_replies(
+        [b"OK", reply_error("TRYAGAIN Multiple keys request during rehashing of slot")]
+    )
+    assert next_step(first) == Send(B, [["ASKING"], GET], delay_ms=20, is_asking=True)
+    first.on_replies([b"OK", b"value"])
     assert next_step(first) == Done([b"value"])
-    assert make_get_exchange(topology).step == Send(A, (GET,))
+    assert make_get_exchange(topology).next_step == Send(A, (GET,))
 
 
 def test_client_retries_blocking_command_after_unblocked_error() -> None:
     first = make_get_exchange(is_repeatable=False)
     text = "UNBLOCKED force unblock from blocking operation, instance state changed"
-    first.answered([reply_error(text)])
-    assert next_step(first) == Send(A, (GET,), pause_ms=20)
+    first.on_replies([reply_error(text)])
+    assert next_step(first) == Send(A, (GET,), delay_ms=20)
 
 
 @pytest.mark.parametrize("host", ["", "?"])
 def test_client_uses_same_host_for_redirect_without_host(host: str) -> None:
     first = make_get_exchange()
-    first.answered([reply_error(f"MOVED {SLOT} {host}:9")])
+    first.on_replies([reply_error(f"MOVED {SLOT} {host}:9")])
     assert next_step(first) == Send(Address("a", 9), (GET,))
 
 
 @pytest.mark.parametrize("text", ["CLUSTERDOWN The cluster is down", "LOADING data", "MASTERDOWN"])
 def test_client_tries_another_node_after_clusterdown_loading_or_masterdown(text: str) -> None:
     first = make_get_exchange()
-    first.answered([reply_error(text)])
-    assert next_step(first) == Send(B, (GET,), pause_ms=20)
-    first.answered([reply_error(text)])
-    assert next_step(first) == Send(A, (GET,), pause_ms=20)
+    first.on_replies([reply_error(text)])
+    assert next_step(first) == Send(B, (GET,), delay_ms=20)
+    first.on_replies([reply_error(text)])
+    assert next_step(first) == Send(A, (GET,), delay_ms=20)
 
 
 def test_client_backs_off_in_redirect_loop() -> None:
     first = make_get_exchange()
     pauses = []
     for number in range(8):
-        first.answered([reply_error(f"MOVED {SLOT} {'ba'[number % 2]}:1")])
-        assert isinstance(first.step, Send)
-        pauses.append(first.step.pause_ms)
+        first.on_replies([reply_error(f"MOVED {SLOT} {'ba'[number % 2]}:1")])
+        assert isinstance(first.next_step, Send)
+        pauses.append(first.next_step.delay_ms)
     assert pauses == [0] * 5 + [20] * 3
 
 
 def test_client_returns_non_retryable_error_as_final_reply() -> None:
     replies: list[Reply] = [reply_error("WRONGTYPE Operation against a key")]
     first = make_get_exchange()
-    first.answered(replies)
+    first.on_replies(replies)
     assert next_step(first) == Done(replies)
     with pytest.raises(RuntimeError):
-        first.answered(replies)
+        first.on_replies(replies)
 
 
 def test_client_with_only_redirects_follows_moved_but_does_not_retry() -> None:
     replies: list[Reply] = [reply_error("CLUSTERDOWN The cluster is down")]
     first = ClusterRequest(Topology([A]), None, GET, retries_only_redirects=True)
-    first.answered([reply_error(f"MOVED {SLOT} b:1")])
+    first.on_replies([reply_error(f"MOVED {SLOT} b:1")])
     assert (first.slot, next_step(first)) == (SLOT, Send(Address("b", 1), (GET,)))
-    first.answered(replies)
+    first.on_replies(replies)
     assert next_step(first) == Done(replies)
 
 
 def test_client_retries_failed_request_only_if_repeatable_or_unsent() -> None:
     first = make_get_exchange()
-    first.failed(was_sent=True)
-    assert next_step(first) == Send(B, (GET,), pause_ms=20)
+    first.on_connection_failed(was_sent=True)
+    assert next_step(first) == Send(B, (GET,), delay_ms=20)
     non_repeatable = make_get_exchange(is_repeatable=False)
-    non_repeatable.failed(was_sent=False)
-    assert next_step(non_repeatable) == Send(B, (GET,), pause_ms=20)
-    non_repeatable.failed(was_sent=True)
+    non_repeatable.on_connection_failed(was_sent=False)
+    assert next_step(non_repeatable) == Send(B, (GET,), delay_ms=20)
+    non_repeatable.on_connection_failed(was_sent=True)
     assert next_step(non_repeatable) == ConnectionLost(B)
 
 
@@ -142,12 +144,12 @@ def test_cluster_slots_parser_skips_malformed_entries() -> None:
 
 def test_client_topology_falls_back_to_replica_if_only_primary_fails() -> None:
     topology = Topology([A])
-    assert topology.nodes(SLOT) == []
+    assert topology.nodes_of_slot(SLOT) == []
     topology.update_from_cluster_slots([[0, 16_383, [b"a", 1, b"id"], [b"b", 2, b"id"]]], "a")
     assert topology.owner(SLOT) == A
     topology.deprioritize(A)
     assert topology.owner(SLOT) == B
-    assert topology.nodes(SLOT) == [A, B]
+    assert topology.nodes_of_slot(SLOT) == [A, B]
 
 
 def test_client_topology_keeps_seed_nodes_as_fallback() -> None:
@@ -166,9 +168,9 @@ def test_client_topology_keeps_seed_nodes_as_fallback() -> None:
 
 def test_client_sends_single_asking_before_redirected_transaction() -> None:
     transaction = ClusterRequest(Topology([A]), SLOT, ["MULTI"], GET, ["EXEC"])
-    transaction.answered([b"OK", reply_error(f"ASK {SLOT} b:2"), reply_error("EXECABORT ...")])
+    transaction.on_replies([b"OK", reply_error(f"ASK {SLOT} b:2"), reply_error("EXECABORT ...")])
     assert next_step(transaction) == Send(B, [["ASKING"], ["MULTI"], GET, ["EXEC"]], is_asking=True)
-    transaction.answered([b"OK", b"OK", b"QUEUED", [b"value"]])
+    transaction.on_replies([b"OK", b"OK", b"QUEUED", [b"value"]])
     assert next_step(transaction) == Done([b"OK", b"QUEUED", [b"value"]])
 
 

@@ -32,12 +32,12 @@ class Member(MemoryNode):
         super().__init__(cluster_enabled="yes", slowlog_log_slower_than=0)
         for _ in range(seed):
             self.machine.rng.random()
-        self.core = self.machine.join(SilentBus(), None).core
-        self.core.state.cluster_tag = tag
-        self.use(secrets)
+        self.core = self.machine.enable_cluster_mode(SilentBus(), None).core
+        self.core.state.cluster_id_hash = tag
+        self.set_secrets(secrets)
         assert self.call("ACL", "SETUSER", "default", "off") == "OK"
 
-    def use(self, secrets: str) -> None:
+    def set_secrets(self, secrets: str) -> None:
         assert self.call("CONFIG", "SET", "cluster-secret", secrets) == "OK"
 
     def start_handshake(
@@ -49,14 +49,14 @@ class Member(MemoryNode):
 
 
 def reply_to(link: MemoryClient, request: bytes) -> bytes:
-    return link.machine.receive(link.session, request).rstrip()
+    return link.machine.process_input(link.session, request).rstrip()
 
 
 def run_handshake(
     introduction: OutboundHandshake, link: MemoryClient, tamper: Callable[[bytes], bytes] = bytes
 ) -> list[bytes]:
     """Run a handshake, and return its four messages."""
-    messages, request = [], introduction.begin()
+    messages, request = [], introduction.start_offset()
     while request:
         messages += [request, tamper(reply_to(link, tamper(request)))]
         request = introduction.on_line(messages[-1])
@@ -83,10 +83,10 @@ def test_authenticated_node_link_survives_secret_and_acl_changes(
     link = target.connect()
     messages = run_handshake(source.start_handshake(target), link)
     assert OLD_SECRET.encode() not in b"".join(messages)
-    target.use(NEW_SECRET)
+    target.set_secrets(NEW_SECRET)
     assert target.call("ACL", "SETUSER", "other", "on", "-@all") == "OK"
     assert link.call("ACL", "WHOAMI") == b"(node)"
-    assert not link.session.close_now
+    assert not link.session.is_closing_now
     assert target.call("CLIENT", "KILL", "USER", "(node)") == 1
     assert "WRONGPASS" in target.connect().call("AUTH", "(node)", "")
 
@@ -103,16 +103,16 @@ def test_nodes_one_step_apart_in_secret_rotation_authenticate_each_other(
     source: Member, target: Member, rounds: tuple[str, ...]
 ) -> None:
     for index, own in enumerate(rounds):
-        source.use(own)
+        source.set_secrets(own)
         is_required = node_auth_if_required(source.machine.parts) is not None
         assert is_required == own.startswith((OLD_SECRET, NEW_SECRET))
         for other in rounds[max(0, index - 1) : index + 2] if is_required else ():
-            target.use(other)
+            target.set_secrets(other)
             run_handshake(source.start_handshake(target), target.connect())
 
 
 def test_node_auth_rejects_proof_signed_with_empty_secret(source: Member, target: Member) -> None:
-    target.use(f'"" {NEW_SECRET}')
+    target.set_secrets(f'"" {NEW_SECRET}')
     source.machine.config.__dict__["cluster_secret"] = ("\0",)  # HMAC pads keys with zeros.
     link = target.connect()
     with pytest.raises(NodeAuthError, match="different cluster secrets"):
@@ -122,8 +122,8 @@ def test_node_auth_rejects_proof_signed_with_empty_secret(source: Member, target
 
 
 def test_node_auth_fails_if_peer_has_no_cluster_secret(source: Member, target: Member) -> None:
-    source.use(f'{OLD_SECRET} ""')
-    target.use("")
+    source.set_secrets(f'{OLD_SECRET} ""')
+    target.set_secrets("")
     with pytest.raises(NodeAuthError, match="it has no cluster-secret"):
         run_handshake(source.start_handshake(target), target.connect())
 
@@ -196,16 +196,19 @@ def test_node_auth_rejects_replayed_handshake_messages(source: Member, target: M
 
 def test_node_auth_challenge_allows_only_one_attempt(source: Member, target: Member) -> None:
     link, introduction = target.connect(), source.start_handshake(target)
-    proof = introduction.on_line(reply_to(link, introduction.begin()))
+    proof = introduction.on_line(reply_to(link, introduction.start_offset()))
     assert "WRONGPASS" in link.call("AUTH", "CLUSTER-NODE", "PROOF", "00")
     assert reply_to(link, proof) == b"-ERR syntax error"
 
 
 def test_node_auth_rejects_proof_made_for_cluster_bus(source: Member, target: Member) -> None:
-    link, greeting = target.connect(), source.start_handshake(target).begin().split(b"\r\n")[-2]
+    link, greeting = (
+        target.connect(),
+        source.start_handshake(target).start_offset().split(b"\r\n")[-2],
+    )
     challenge = link.call("AUTH", "CLUSTER-NODE", "GREETING", greeting)
     signer = Signer(bytes.fromhex(greeting[:32].decode()), bytes.fromhex(challenge[:32]), True)
-    signer.use([OLD_SECRET])
+    signer.set_secrets([OLD_SECRET])
     assert "WRONGPASS" in link.call("AUTH", "CLUSTER-NODE", "PROOF", signer.sign(b"").hex())
 
 
@@ -214,7 +217,7 @@ def test_node_auth_rejects_peer_that_reflects_or_omits_its_proof(
     source: Member, target: Member, verdict: bytes | None
 ) -> None:
     introduction = source.start_handshake(target)
-    own_nonce = introduction.begin().split(b"\r\n")[-2][:32]
+    own_nonce = introduction.start_offset().split(b"\r\n")[-2][:32]
     own_proof = introduction.on_line(b"+%b 7" % own_nonce).split(b"\r\n")[-2]
     with pytest.raises(NodeAuthError) as failure:
         introduction.on_line(verdict or b"+" + own_proof)
@@ -245,7 +248,7 @@ def test_node_link_opened_for_user_gets_only_that_users_permissions(
 
 
 def test_config_get_cluster_secret_shows_only_fingerprints(target: Member) -> None:
-    target.use(f'{OLD_SECRET} ""')
+    target.set_secrets(f'{OLD_SECRET} ""')
     _, shown = target.call("CONFIG", "GET", "cluster-secret")
     assert shown == b'sha256:eced2fa5 ""'
     assert "at least 16" in target.call("CONFIG", "SET", "cluster-secret", shown)

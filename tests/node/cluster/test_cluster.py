@@ -44,8 +44,8 @@ def replica_of_peer() -> MemoryNode:
     )
     node = MemoryNode(cluster_enabled="yes")
     stored = StoredCluster(nodes, current_epoch=1, last_vote_epoch=0)
-    cluster = node.machine.join(SilentBus(), stored)
-    cluster.view.is_healthy = True
+    cluster = node.machine.enable_cluster_mode(SilentBus(), stored)
+    cluster.routing_state.is_healthy = True
     return node
 
 
@@ -71,26 +71,26 @@ def test_cluster_setslot_flushes_bus_before_replying() -> None:
     packets.
     """
     node, bus = MemoryNode(cluster_enabled="yes"), RecordingBus()
-    cluster = node.machine.join(bus, TWO_PRIMARY_CLUSTER)
+    cluster = node.machine.enable_cluster_mode(bus, TWO_PRIMARY_CLUSTER)
     header = GossipTurn(cluster.core.state, cluster.core.config, Random(1), cluster, 0).header()
     ping = Ping(evolve(header, sender=PEER_ID, config_epoch=2, current_epoch=2))
-    cluster.step(LinkAccepted(-1, "127.0.0.1", "127.0.0.1"))
-    cluster.step(MessageReceived(-1, ping))
+    cluster.process_bus_input(LinkAccepted(-1, "127.0.0.1", "127.0.0.1"))
+    cluster.process_bus_input(MessageReceived(-1, ping))
     assert node.call("CLUSTER", "SETSLOT", 7, "IMPORTING", PEER_ID) == "OK"
     bus.recorded.clear()
     assert node.call("CLUSTER", "SETSLOT", 7, "NODE", OWN_ID) == "OK"
     assert bus.recorded == ["flush", "Pong", "flush"]
     cluster.tick()
     (link_id,) = (link_id for link_id in cluster.core.state.links if link_id != -1)
-    cluster.step(LinkEstablished(link_id, "127.0.0.1"))
+    cluster.process_bus_input(LinkEstablished(link_id, "127.0.0.1"))
     bus.recorded.clear()
-    cluster.command(PublishToNodes(b"channel", b"message", sharded=False))
+    cluster.run_command(PublishToNodes(b"channel", b"message", sharded=False))
     assert bus.recorded == ["Publish"]  # which may wait for others
 
 
 def test_info_mem_cluster_links_reports_buffered_bus_bytes() -> None:
     node = MemoryNode(cluster_enabled="yes")
-    node.machine.join(RecordingBus(), TWO_PRIMARY_CLUSTER)
+    node.machine.enable_cluster_mode(RecordingBus(), TWO_PRIMARY_CLUSTER)
     memory = node.call("INFO", "memory")
     assert isinstance(memory, bytes)
     assert b"mem_cluster_links:1200\r\n" in memory
@@ -99,7 +99,7 @@ def test_info_mem_cluster_links_reports_buffered_bus_bytes() -> None:
 @pytest.mark.parametrize("view", ["SLOTS", "SHARDS", "NODES", "INFO", "MYID", "MYSHARDID"])
 def test_cluster_topology_commands_work_while_loading(view: str) -> None:
     node = node_serving_slots([0])
-    node.machine.loading.begin(1000, "dump.rdb")
+    node.machine.loading.start_offset(1000, "dump.rdb")
     assert not isinstance(node.call("CLUSTER", view), Failure)
 
 
@@ -131,12 +131,12 @@ def test_exec_rejected_with_clusterdown_discards_transaction() -> None:
     assert node.call("RPUSH", "a", "1") == "QUEUED"
     assert node.call("CLUSTER", "INFO")  # queued, too: it does not matter
     assert node.machine.cluster is not None
-    other = node.machine.connect("127.0.0.1:9", "127.0.0.1:6379")
+    other = node.machine.connect_client("127.0.0.1:9", "127.0.0.1:6379")
     delslots_request = b"*3\r\n$7\r\nCLUSTER\r\n$8\r\nDELSLOTS\r\n$%d\r\n%d\r\n" % (
         len(str(slot)),
         slot,
     )
-    assert node.machine.receive(other, delslots_request) == b"+OK\r\n"
+    assert node.machine.process_input(other, delslots_request) == b"+OK\r\n"
     refused = node.call("EXEC")
     assert isinstance(refused, Failure)
     assert refused.startswith("CLUSTERDOWN")
@@ -152,7 +152,9 @@ def test_asking_before_multi_lasts_until_exec_or_discard() -> None:
     peer = evolve(peer, slots=mask_to_bitmap(1 << slot))
     node = MemoryNode(cluster_enabled="yes")
     machine = node.machine
-    cluster = machine.join(SilentBus(), evolve(TWO_PRIMARY_CLUSTER, nodes=(own, peer)))
+    cluster = machine.enable_cluster_mode(
+        SilentBus(), evolve(TWO_PRIMARY_CLUSTER, nodes=(own, peer))
+    )
     cluster.core.state.availability.awaiting_replies_since = (
         None  # as if the other one had answered
     )
@@ -213,8 +215,8 @@ def test_slot_stats_of_a_replica_list_the_slots_of_its_primary() -> None:
 def test_slot_stats_do_not_call_the_encoder_for_each_slot() -> None:
     node = node_serving_slots(range(16_384))
     node.call("CONFIG", "SET", "cluster-slot-stats-enabled", "yes")
-    command = node.machine.gate.resolve(
-        node.machine.gate.commands[b"CLUSTER"], _ALL_SLOT_STATS_ARGS
+    command = node.machine.gate.resolve_subcommand(
+        node.machine.gate.commands_by_original_name[b"CLUSTER"], _ALL_SLOT_STATS_ARGS
     )
     calls: Counter[str] = Counter()
     sys.setprofile(
@@ -304,7 +306,7 @@ def test_allow_cross_slot_permits_multi_key_commands_on_owned_slots() -> None:
 def test_cluster_meet_resolves_hostname_and_rejects_invalid_ones() -> None:
     node = MemoryNode(cluster_enabled="yes")
     bus = SilentBus()
-    cluster = node.machine.join(bus, None)
+    cluster = node.machine.enable_cluster_mode(bus, None)
     assert node.send(("CLUSTER", "MEET", "node-2.example", 7000)) == []
     bus.pending_lookups["node-2.example"]("10.0.0.2")
     assert node.take_pushed() == ["OK"]
@@ -320,7 +322,9 @@ def test_cluster_meet_resolves_hostname_and_rejects_invalid_ones() -> None:
 def test_primary_shares_keyspace_events_with_cluster_only_if_enabled() -> None:
     sent: list[tuple[bytes, bytes]] = []
     node = node_serving_slots([key_slot(b"k")])
-    node.machine.parts[KeyspaceNotifications].join(lambda *event: sent.append(event))
+    node.machine.parts[KeyspaceNotifications].set_cluster_publisher(
+        lambda *event: sent.append(event)
+    )
     node.call("CONFIG", "SET", "notify-keyspace-events", "E$hT")
     node.call("SET", "k", "v")
     assert sent == []
@@ -334,6 +338,6 @@ def test_primary_shares_keyspace_events_with_cluster_only_if_enabled() -> None:
     ]
     # The subscribers of a replica get the events from the primary.
     node.machine.keyspace.set_is_replica(True)
-    node.machine.keyspace.database(0).changed(b"k", "$", b"set")
+    node.machine.keyspace.database(0).record_change(b"k", "$", b"set")
     node.machine.keyspace.effects.deliver()
     assert len(sent) == 3

@@ -78,7 +78,7 @@ def test_slot_migration_moves_keys_of_all_databases() -> None:
     fill_several_databases(pair)
     before = values_by_database(pair.a)
     assert list(before) == [0, 1, 3]
-    pair.begin()
+    pair.start_offset()
     pair.send_all_chunks()
     assert values_by_database(pair.b) == {}
     # Write during the migration, including to a database that was empty before.
@@ -109,13 +109,13 @@ def test_slot_migration_fails_if_target_has_too_few_databases() -> None:
     fill_several_databases(pair)
     pair.b.machine.keyspace.database_count = 2
     before = values_by_database(pair.a)
-    pair.begin()
+    pair.start_offset()
     assert pair.send_syncslots("KEYS", *pair.export.next_chunk()) == Failure(
         "ERR DB index is out of range"
     )
     assert pair.b.last_job(MigrationDirection.IMPORT).state is JobState.FAILED
     assert (values_by_database(pair.a), values_by_database(pair.b)) == (before, {})
-    assert not pair.b.machine.keyspace.staged_databases
+    assert not pair.b.machine.keyspace.import_staging_databases
 
 
 def test_slot_migration_propagates_each_key_with_its_database() -> None:
@@ -123,7 +123,7 @@ def test_slot_migration_propagates_each_key_with_its_database() -> None:
     fill_several_databases(pair)
     for node in (pair.a, pair.b):
         node.take_batches()
-    pair.begin()
+    pair.start_offset()
     pair.hand_over()
     for _ in range(3):
         pair.a.tick()
@@ -148,7 +148,7 @@ def test_slot_migration_propagates_each_key_with_its_database() -> None:
 def test_ask_redirect_for_migrating_slot_depends_on_selected_database() -> None:
     pair = MigrationPair(cluster_databases=DATABASE_COUNT)
     pair.a.call("SET", migrating_key(0), "v")
-    pair.a.cluster.command(ask.SetSlotMigrating(0, pair.b.id))
+    pair.a.cluster.run_command(ask.SetSlotMigrating(0, pair.b.id))
     other = connect_to_database(pair.a, 1)
     assert pair.a.call("GET", migrating_key(0)) == b"v"
     assert str(other.call("GET", migrating_key(0))).startswith("ASK 0 ")

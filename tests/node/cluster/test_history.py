@@ -9,27 +9,27 @@ import pytest
 
 from clustrio.gossip.extensions import encode_extension
 from clustrio.gossip.failover_state import Phase
-from clustrio.gossip.messages import DataTip, NodeFlag
+from clustrio.gossip.messages import HistoryTipExtension, NodeFlag
 from clustrio.gossip.nodes_conf import StoredCluster, StoredNode
 from clustrio.gossip.state import ALL_SLOTS, mask_to_bitmap
 from clustrio.node.cluster.cluster import Cluster
 from clustrio.node.dispatch.context import NodeContext
 from clustrio.node.dispatch.gate import Gate
-from clustrio.node.migration.coordinator import SlotMigration
+from clustrio.node.migration.coordinator import SlotMigrationCoordinator
 from clustrio.node.persistence.stored_history import HistoryRecord, parse_history_record
 from clustrio.node.planning.guard import NodeDataGuard
-from clustrio.node.replication.lineage import HistoryOffer, parse_history_offer
+from clustrio.node.replication.lineage import PrimaryHistoryReply, parse_primary_history_reply
 from clustrio.node.replication.replica import FullResync, LinkError, LinkState, PartialResync
 from clustrio.slots.hashing import key_slot
 from clustrio.slots.history import (
-    OPEN_OFFSET,
-    START_COUNT_MAX,
-    TIPS_MAX,
-    Tip,
-    covers,
+    BRANCH_TIPS_MAX,
+    PRIMARY_START_COUNT_MAX,
+    UNFINISHED_BRANCH_OFFSET,
+    BranchTip,
     history_up_to,
+    includes_all_writes,
 )
-from clustrio.slots.planner.shape import Member, NodeReport, Presence
+from clustrio.slots.planner.shape import Member, NodeAvailability, NodeReport
 from clustrio.slots.slotset import SlotSet
 
 from ...support.clustered_node import SilentBus, node_serving_slots
@@ -37,7 +37,7 @@ from ...support.histories import LONGEST_RECORD, REPLID, handshake_with_history_
 from ...support.memory_node import START_MS, Failure, MemoryNode
 
 OWN_ID, PEER_ID, SHARD_ID = "a" * 40, "b" * 40, "c" * 40
-STORED_RECORD = HistoryRecord(SHARD_ID, 100, (Tip(3, 1, OPEN_OFFSET, "e" * 16),))
+STORED_RECORD = HistoryRecord(SHARD_ID, 100, (BranchTip(3, 1, UNFINISHED_BRANCH_OFFSET, "e" * 16),))
 
 
 def restarted_primary(
@@ -57,15 +57,15 @@ def restarted_primary(
     )
     node = MemoryNode(cluster_enabled="yes", cluster_node_timeout=1_000)
     stored = StoredCluster(nodes, epoch, 0, extra_vars=(("history-starts", starts),))
-    cluster = node.machine.join(SilentBus(), stored)
+    cluster = node.machine.enable_cluster_mode(SilentBus(), stored)
     node.machine.keyspace.database(0).set(b"key", b"value")
-    node.machine.persistence.loaded_history.on_entries(entries)
+    node.machine.persistence.loaded_history.on_aof_entries(entries)
     cluster.history.restore()
     return node, cluster
 
 
 def history_entry(record: HistoryRecord) -> list[bytes]:
-    return [record.line().rstrip()]
+    return [record.encode_aof_line().rstrip()]
 
 
 def tick(node: MemoryNode, cluster: Cluster) -> Phase:
@@ -81,11 +81,11 @@ def tick_until_serving(node: MemoryNode, cluster: Cluster) -> None:
 
 
 def check_history_can_be_stored_and_sent(node: MemoryNode, cluster: Cluster) -> None:
-    record, tip = node.machine.replication.lineage.record, cluster.tip()
-    assert len(record.line()) < 1_024
+    record, tip = node.machine.replication.lineage.history_record, cluster.history_tip()
+    assert len(record.encode_aof_line()) < 1_024
     assert parse_history_record(record.encode()) == record
     assert tip is not None
-    assert encode_extension(DataTip(tip, False))
+    assert encode_extension(HistoryTipExtension(tip, False))
 
 
 # --- loading --------------------------------------------------------------------------------------
@@ -94,7 +94,7 @@ def check_history_can_be_stored_and_sent(node: MemoryNode, cluster: Cluster) -> 
 def test_first_write_after_restart_starts_history_branch_in_later_term() -> None:
     node, cluster = restarted_primary(history_entry(STORED_RECORD))
     tick_until_serving(node, cluster)
-    assert cluster.tip() == STORED_RECORD.history[-1]
+    assert cluster.history_tip() == STORED_RECORD.history[-1]
     assert node.call("SET", "key", "new") == "OK"
     old, new = node.machine.replication.lineage.history
     assert (old, new[:2]) == (STORED_RECORD.history[-1], (3, 2))
@@ -114,24 +114,25 @@ def test_loaded_data_of_unknown_origin_is_not_covered_by_stored_history(
     entries: list[list[bytes]],
 ) -> None:
     node, _ = restarted_primary(*entries)
-    assert not covers(STORED_RECORD.lineage, node.machine.replication.lineage.history)
+    assert not includes_all_writes(STORED_RECORD.lineage, node.machine.replication.lineage.history)
 
 
 def test_history_loaded_from_another_shard_gets_lowest_rank() -> None:
     _, cluster = restarted_primary(history_entry(STORED_RECORD._replace(shard_id="d" * 40)))
-    tip = cluster.tip()
+    tip = cluster.history_tip()
     assert tip is not None
     assert tip[:3] == (0, 0, 1)
 
 
 EXTREME_RECORDS = {
-    "longest": LONGEST_RECORD._replace(shard_id=SHARD_ID, written_offset=10**17),
+    "longest": LONGEST_RECORD._replace(shard_id=SHARD_ID, last_write_offset=10**17),
     "no lineage": STORED_RECORD._replace(lineage=()),
-    "no write": STORED_RECORD._replace(written_offset=0),
-    "offset after the last tip": STORED_RECORD._replace(lineage=(Tip(3, 1, 5, "e" * 16),)),
+    "no write": STORED_RECORD._replace(last_write_offset=0),
+    "offset after the last tip": STORED_RECORD._replace(lineage=(BranchTip(3, 1, 5, "e" * 16),)),
     "repeated branch": STORED_RECORD._replace(
         lineage=tuple(
-            Tip(OPEN_OFFSET - n, START_COUNT_MAX, n + 1, "0" * 16) for n in range(TIPS_MAX)
+            BranchTip(UNFINISHED_BRANCH_OFFSET - n, PRIMARY_START_COUNT_MAX, n + 1, "0" * 16)
+            for n in range(BRANCH_TIPS_MAX)
         )
     ),
 }
@@ -140,7 +141,7 @@ EXTREME_RECORDS = {
 @pytest.mark.parametrize("name", EXTREME_RECORDS)
 def test_loading_extreme_history_record_leaves_valid_history(name: str) -> None:
     entries = history_entry(EXTREME_RECORDS[name]), [b"DEL", b"other"]
-    node, cluster = restarted_primary(*entries, epoch=OPEN_OFFSET, starts="9" * 30)
+    node, cluster = restarted_primary(*entries, epoch=UNFINISHED_BRANCH_OFFSET, starts="9" * 30)
     check_history_can_be_stored_and_sent(node, cluster)
     tick_until_serving(node, cluster)
     assert node.call("SET", "key", "new") == "OK"
@@ -150,8 +151,8 @@ def test_loading_extreme_history_record_leaves_valid_history(name: str) -> None:
 # --- REPLCONF history -----------------------------------------------------------------------------
 
 
-def request_history_offer(node: MemoryNode, resume: bytes) -> HistoryOffer:
-    offer = parse_history_offer(node.call("REPLCONF", "history", resume).encode())
+def request_history_offer(node: MemoryNode, resume: bytes) -> PrimaryHistoryReply:
+    offer = parse_primary_history_reply(node.call("REPLCONF", "history", resume).encode())
     assert offer is not None
     return offer
 
@@ -162,8 +163,8 @@ def test_replconf_history_fails_until_restarted_primary_is_serving() -> None:
     tick_until_serving(node, cluster)
     replication = node.machine.replication
     offer = request_history_offer(node, b"?:-1")
-    assert offer == (replication.ids.identity, 101, replication.lineage.record)
-    assert offer.branches_from(STORED_RECORD.history)
+    assert offer == (replication.ids.replid, 101, replication.lineage.history_record)
+    assert offer.branch_starts_at_history(STORED_RECORD.history)
 
 
 def test_no_full_sync_skip_offered_if_replica_can_resume_or_backlog_is_short() -> None:
@@ -171,7 +172,7 @@ def test_no_full_sync_skip_offered_if_replica_can_resume_or_backlog_is_short() -
     tick_until_serving(node, cluster)
     assert (
         request_history_offer(
-            node, node.machine.replication.ids.identity + b":101"
+            node, node.machine.replication.ids.replid + b":101"
         ).branch_start_offset
         == 0
     )
@@ -194,11 +195,14 @@ def test_malformed_replconf_history_returns_error_or_valid_offer() -> None:
     for value in (
         b":0",
         b"\xff\r\n+OK:1",
-        b"?:%d" % OPEN_OFFSET,
-        b"?:%d" % -OPEN_OFFSET,
+        b"?:%d" % UNFINISHED_BRANCH_OFFSET,
+        b"?:%d" % -UNFINISHED_BRANCH_OFFSET,
         bytes(9_999) + b":1",
     ):
-        assert request_history_offer(node, value).record == node.machine.replication.lineage.record
+        assert (
+            request_history_offer(node, value).history_record
+            == node.machine.replication.lineage.history_record
+        )
 
 
 def test_fuzzed_psync_replies_abort_handshake_or_leave_valid_history(seed: int) -> None:
@@ -211,7 +215,7 @@ def test_fuzzed_psync_replies_abort_handshake_or_leave_valid_history(seed: int) 
         reply = rng.choice(
             (b"+CONTINUE " + REPLID, b"+FULLRESYNC %b %b" % (REPLID, rng.choice(numbers)))
         )
-        replication.follow("127.0.0.1", 3)
+        replication.replicate_from("127.0.0.1", 3)
         try:
             handshake, _ = handshake_with_history_reply(
                 rng.choice((offer, b"-ERR")), replication.lineage.history
@@ -225,7 +229,7 @@ def test_fuzzed_psync_replies_abort_handshake_or_leave_valid_history(seed: int) 
             assert isinstance(result, PartialResync)
             replication.on_partial_resync(result)
         replication.on_link_state(LinkState.CONNECTED)
-        replication.on_applied(b"a write", 7)
+        replication.on_stream_applied(b"a write", 7)
         check_history_can_be_stored_and_sent(node, cluster)
         replication.become_primary()
         check_history_can_be_stored_and_sent(node, cluster)
@@ -249,7 +253,7 @@ class SetAsideInMemory:
     def paths(self) -> list[str]:
         return self._paths
 
-    def sizes(self) -> list[int]:
+    def file_sizes(self) -> list[int]:
         return [1] * len(self._paths)
 
     def aof_commands_after(self, offset: int) -> Iterator[list[bytes]]:
@@ -266,14 +270,16 @@ def test_full_sync_sets_aside_data_missing_on_source_despite_stale_status(
         parts[NodeContext],
         parts[Gate],
         cluster,
-        parts[SlotMigration],
+        parts[SlotMigrationCoordinator],
         node.machine.replication,
         files,
     )
     # The source sent this status before it restarted, when it still had every write of its branch.
     status = NodeReport(history=STORED_RECORD.lineage)
-    guard.members = [Member(PEER_ID, "source", PEER_ID, SlotSet.full(), Presence.UP, status)]
-    assert guard.prepare_discard(
+    guard.cluster_members = [
+        Member(PEER_ID, "source", PEER_ID, SlotSet.full(), NodeAvailability.UP, status)
+    ]
+    assert guard.prepare_to_discard_keys(
         "of a full sync", source=history_up_to(STORED_RECORD.lineage, source_offset)
     )
     assert len(files.paths()) == file_count
@@ -307,7 +313,7 @@ def test_a_restarted_primary_deletes_no_key_until_it_is_serving(cause: str) -> N
         assert node.clock.now_ms < START_MS + 60_000
         seen.add(phase)
         phase = tick(node, cluster)
-    assert seen == {Phase.STARTING, Phase.COMPARING}
+    assert seen == {Phase.STARTING, Phase.COMPARING_DATA}
     assert not has_key(node)
 
 

@@ -15,7 +15,7 @@ def attach_replica(pair: MigrationPair, *capabilities: str) -> MemoryClient:
     client = pair.a.connect()
     for capability in ("eof", "psync2", *capabilities):
         assert client.call("REPLCONF", "capa", capability) == "OK"
-    client.receive(("PSYNC", "?", "-1"))
+    client.send_undecoded(("PSYNC", "?", "-1"))
     replication = pair.a.machine.replication
     peer = replication.replicas[-1]
     replication.start_snapshot([peer])
@@ -37,33 +37,33 @@ def pair() -> MigrationPair:
 
 def test_setslot_migrating_takes_effect_after_replica_acknowledges(pair: MigrationPair) -> None:
     replica, operator = attach_replica(pair, "slot-marks"), pair.a.connect()
-    assert operator.receive(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id)) == b""
-    assert not pair.a.cluster.view.table.migrating
+    assert operator.send_undecoded(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id)) == b""
+    assert not pair.a.cluster.routing_state.table.migrating
     replicated = take_outbox_bytes(replica)
     assert b"MARKS\r\n$9\r\nMIGRATING\r\n$1\r\n5\r\n$40\r\n" + pair.b.id.encode() in replicated
     assert b"GETACK" in replicated
     acknowledge_from_all_replicas(pair)
     assert b"".join(operator.session.outbox) == b"+OK\r\n"
-    assert pair.a.cluster.view.table.migrating == {5: pair.b.id}
+    assert pair.a.cluster.routing_state.table.migrating == {5: pair.b.id}
     # The replica already has the current marks, so they aren't sent again.
     assert b"MARKS" not in take_outbox_bytes(replica)
 
 
 def test_setslot_without_replica_ack_fails_and_is_rolled_back(pair: MigrationPair) -> None:
     replica, operator = attach_replica(pair, "slot-marks"), pair.a.connect()
-    operator.receive(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id))
+    operator.send_undecoded(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id))
     take_outbox_bytes(replica)
     pair.a.advance(2001)
     pair.a.tick()
     assert operator.session.outbox[0] == b"-NOREPLICAS Not enough good replicas to write.\r\n"
-    assert not pair.a.cluster.view.table.migrating
+    assert not pair.a.cluster.routing_state.table.migrating
     assert b"MARKS" in take_outbox_bytes(replica), "what was told is taken back"
 
 
 def test_setslot_timeout_option_limits_wait_for_replicas(pair: MigrationPair) -> None:
     attach_replica(pair, "slot-marks")
     operator = pair.a.connect()
-    operator.receive(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id, "TIMEOUT", 50))
+    operator.send_undecoded(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id, "TIMEOUT", 50))
     pair.a.advance(51)
     pair.a.tick()
     assert operator.session.outbox[0] == b"-NOREPLICAS Not enough good replicas to write.\r\n"
@@ -73,7 +73,7 @@ def test_setslot_timeout_option_limits_wait_for_replicas(pair: MigrationPair) ->
 
 def test_rejected_setslot_is_rolled_back_on_replicas(pair: MigrationPair) -> None:
     replica, operator = attach_replica(pair, "slot-marks"), pair.a.connect()
-    operator.receive(("CLUSTER", "SETSLOT", 9000, "MIGRATING", pair.b.id))
+    operator.send_undecoded(("CLUSTER", "SETSLOT", 9000, "MIGRATING", pair.b.id))
     assert b"9000" in take_outbox_bytes(replica)
     acknowledge_from_all_replicas(pair)
     assert operator.session.outbox[0] == b"-ERR I'm not the owner of hash slot 9000\r\n"
@@ -91,11 +91,11 @@ def test_setslot_skips_replica_without_slot_marks_capability(pair: MigrationPair
 def test_new_replica_receives_migrating_slot_state_after_full_sync(pair: MigrationPair) -> None:
     attach_replica(pair, "slot-marks")
     operator = pair.a.connect()
-    operator.receive(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id))
+    operator.send_undecoded(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id))
     acknowledge_from_all_replicas(pair)
     late = pair.a.connect()
     late.call("REPLCONF", "capa", "slot-marks")
-    late.receive(("PSYNC", "?", "-1"))
+    late.send_undecoded(("PSYNC", "?", "-1"))
     replication = pair.a.machine.replication
     peer = replication.replicas[-1]
     replication.start_snapshot([peer])
@@ -107,11 +107,11 @@ def test_new_replica_receives_migrating_slot_state_after_full_sync(pair: Migrati
 def test_setslot_node_on_target_waits_for_replicas_before_taking_slot(pair: MigrationPair) -> None:
     assert pair.a.call("CLUSTER", "SETSLOT", 9000, "IMPORTING", pair.b.id) == "OK"
     replica, operator = attach_replica(pair, "slot-marks"), pair.a.connect()
-    operator.receive(("CLUSTER", "SETSLOT", 9000, "NODE", pair.a.id))
+    operator.send_undecoded(("CLUSTER", "SETSLOT", 9000, "NODE", pair.a.id))
     assert b"$5\r\nTAKEN\r\n$4\r\n9000\r\n" in take_outbox_bytes(replica)
-    assert pair.a.cluster.view.table.owner(9000) == pair.b.id
+    assert pair.a.cluster.routing_state.table.owner(9000) == pair.b.id
     acknowledge_from_all_replicas(pair)
-    assert pair.a.cluster.view.table.owner(9000) == pair.a.id
+    assert pair.a.cluster.routing_state.table.owner(9000) == pair.a.id
 
 
 def test_syncslots_marks_is_rejected_from_normal_client(pair: MigrationPair) -> None:
@@ -176,5 +176,5 @@ def test_new_slot_owner_is_replicated_only_if_some_replica_supports_it(
 ) -> None:
     redis_replica = attach_replica(pair)
     replica = attach_replica(pair, "slot-marks") if has_clustrio_replica else redis_replica
-    pair.a.machine.parts[Cluster].marks.propagate_owner([5], pair.b.id, 7)
+    pair.a.machine.parts[Cluster].open_slot_sender.propagate_owner([5], pair.b.id, 7)
     assert (b"OWNER" in take_outbox_bytes(replica)) == has_clustrio_replica

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clustrio.gossip.durable.encoding import encode_record
+from clustrio.gossip.durable.encoding import encode_shard_config
 from clustrio.gossip.durable.membership_changes import AddShardSlots
 from clustrio.gossip.durable.messages import Attach, Attached, Heartbeat, HigherTerm, Vote
 from clustrio.gossip.durable.records import ConfigEntry, ConfigVersion, ShardConfig
@@ -11,7 +11,11 @@ from clustrio.gossip.nodes_conf import StoredCluster, decode_nodes_conf, encode_
 from clustrio.node.dispatch.registry import Flag, declared_commands, walk_specs
 from clustrio.node.durable.driver import SHARD_RECORD_PREFIX
 from clustrio.node.durable.shard import Shard
-from clustrio.node.durable.storage import parse_history, parse_shard_record, serialize_shard_record
+from clustrio.node.durable.storage import (
+    parse_shard_history,
+    parse_shard_record,
+    serialize_shard_record,
+)
 from clustrio.node.persistence.aof_positions import PositionReader
 from clustrio.node.persistence.status import AofState
 
@@ -25,9 +29,9 @@ def start_durable_node(
     node = MemoryNode(
         cluster_enabled="yes", cluster_durable="yes", appendonly="yes", appendfsync=appendfsync
     )
-    cluster = node.machine.join(SilentBus(), hard_state)
-    cluster.shard.start()
-    return node, cluster.shard
+    cluster = node.machine.enable_cluster_mode(SilentBus(), hard_state)
+    cluster.durable_shard.start()
+    return node, cluster.durable_shard
 
 
 def test_aof_position_is_flushed_before_nodes_conf_records_durable_mode() -> None:
@@ -36,12 +40,12 @@ def test_aof_position_is_flushed_before_nodes_conf_records_durable_mode() -> Non
     """
     node = MemoryNode(cluster_enabled="yes", cluster_durable="yes", appendonly="yes")
     bus = SilentBus()
-    shard = node.machine.join(bus, None).shard
+    shard = node.machine.enable_cluster_mode(bus, None).durable_shard
     written: list[bool] = []
 
     def flush_aof() -> None:
         is_witness_acked = any("durable" in name for name, _ in bus.saved[-1][0].extra_vars)
-        written.append(shard.position() is not None and not is_witness_acked)
+        written.append(shard.applied_position() is not None and not is_witness_acked)
 
     node.files.flush_aof = flush_aof
     shard.start()
@@ -56,7 +60,7 @@ def advance(node: MemoryNode, milliseconds: int) -> None:
         node.machine.clock.now_ms += 100
         node.machine.clock.monotonic_ms += 100
         cluster.tick()
-        cluster.shard.tick()
+        cluster.durable_shard.tick()
         cluster.shard_members.on_tick()
 
 
@@ -74,20 +78,20 @@ def node() -> MemoryNode:
 def shard_of(node: MemoryNode) -> Shard:
     cluster = node.machine.cluster
     assert cluster is not None
-    return cluster.shard
+    return cluster.durable_shard
 
 
 def test_new_durable_primary_holds_replies_until_its_term_is_committed(node: MemoryNode) -> None:
     shard, offset = shard_of(node), node.machine.replication.offset
-    assert shard.end_pass() == (offset, offset)
-    shard.on_written(offset)
-    assert shard.end_pass() == (offset, 0)
+    assert shard.offsets_at_pass_end() == (offset, offset)
+    shard.on_aof_written(offset)
+    assert shard.offsets_at_pass_end() == (offset, 0)
 
 
 def test_durable_primary_is_ready_once_its_term_is_committed(node: MemoryNode) -> None:
     shard = shard_of(node)
     assert "is not committing writes" in str(shard.not_ready_reason())
-    shard.on_written(node.machine.replication.offset)
+    shard.on_aof_written(node.machine.replication.offset)
     assert shard.not_ready_reason() is None
     assert "not a member" in str(start_durable_node()[1].not_ready_reason())
 
@@ -100,12 +104,12 @@ def test_requests_and_health_checks_agree_after_a_stall_between_ticks(node: Memo
         is_ok = b"cluster_state:ok" in node.call("CLUSTER", "INFO")
         return node.call("GET", "key") is None, is_ok, shard.not_ready_reason() is None
 
-    shard.on_written(node.machine.replication.offset)
+    shard.on_aof_written(node.machine.replication.offset)
     assert node.call("SET", "other", 1) == "OK"
     shard.tick()
     node.machine.clock.monotonic_ms += node.machine.config.cluster_node_timeout + 1
     cluster.update_health()  # As when the state of the bus changes.
-    shard.on_written(node.machine.replication.offset)
+    shard.on_aof_written(node.machine.replication.offset)
     assert health() == (False, False, False)
     shard.tick()
     assert health() == (True, True, True)
@@ -113,17 +117,17 @@ def test_requests_and_health_checks_agree_after_a_stall_between_ticks(node: Memo
 
 def test_promised_term_survives_disabling_and_reenabling_durable_mode(node: MemoryNode) -> None:
     shard = shard_of(node)
-    term = shard.promised
+    term = shard.promised_term
     assert node.call("CONFIG", "SET", "cluster-durable", "no") == "OK"
-    shard.on_written(node.machine.replication.offset)
+    shard.on_aof_written(node.machine.replication.offset)
     advance(node, 200)
-    assert (shard.is_enabled, node.call("SET", "key", "value")) == (False, "OK")
+    assert (shard.is_durable_mode_on, node.call("SET", "key", "value")) == (False, "OK")
     node.machine.persistence.aof_state = AofState.ON
     assert node.call("CONFIG", "SET", "cluster-durable", "yes") == "OK"
-    assert shard.promised == term
+    assert shard.promised_term == term
     advance(node, 200)
     assert shard.is_primary
-    assert shard.promised > term
+    assert shard.promised_term > term
 
 
 def test_durable_shard_rejects_setslot_delslots_flushslots_and_reset(node: MemoryNode) -> None:
@@ -161,12 +165,12 @@ def test_durable_ack_counts_only_on_replicas_current_connection(node: MemoryNode
 
 
 def test_durable_member_that_lost_its_log_does_not_found_new_shard(node: MemoryNode) -> None:
-    shard_of(node).on_written(node.machine.replication.offset)
+    shard_of(node).on_aof_written(node.machine.replication.offset)
     cluster = node.machine.cluster
     assert cluster is not None
-    hard_state = decode_nodes_conf(encode_nodes_conf(cluster.core.stored()))
+    hard_state = decode_nodes_conf(encode_nodes_conf(cluster.core.to_stored_cluster()))
     restarted_node, shard = start_durable_node(hard_state)
-    assert isinstance(restarted_node.machine.persistence.position_reader, PositionReader | None)
+    assert isinstance(restarted_node.machine.persistence.aof_position_reader, PositionReader | None)
     advance(restarted_node, 10_000)
     assert (shard.is_primary, shard.may_serve()) == (False, False)
 
@@ -177,7 +181,7 @@ def test_durable_node_recreates_shard_after_crash_before_first_record(
     cluster = node.machine.cluster
     assert cluster is not None
     restarted_node, shard = start_durable_node(
-        decode_nodes_conf(encode_nodes_conf(cluster.core.stored()))
+        decode_nodes_conf(encode_nodes_conf(cluster.core.to_stored_cluster()))
     )
     advance(restarted_node, 10_000)
     assert shard.is_primary
@@ -191,16 +195,16 @@ def test_durable_node_saves_boot_id_once_appendfsync_is_not_always(
     node, _ = start_durable_node(appendfsync="always")
     cluster = node.machine.cluster
     assert cluster is not None
-    assert dict(cluster.core.stored().extra_vars)["durable-boot"] == "-"
+    assert dict(cluster.core.to_stored_cluster().extra_vars)["durable-boot"] == "-"
     assert node.call("CONFIG", "SET", "appendfsync", "everysec") == "OK"
-    assert dict(cluster.core.stored().extra_vars)["durable-boot"] == "this-boot"
+    assert dict(cluster.core.to_stored_cluster().extra_vars)["durable-boot"] == "this-boot"
 
 
 def test_durable_member_ignores_out_of_range_values_in_bus_messages(node: MemoryNode) -> None:
     shard, other = shard_of(node), "b" * 40
     assert shard.member is not None
-    shard.on_written(node.machine.replication.offset)
-    state, term = shard.member.state, shard.promised + 1
+    shard.on_aof_written(node.machine.replication.offset)
+    state, term = shard.member.state, shard.promised_term + 1
     for message in (Vote(0, (1 << 63) - 1), Heartbeat(term, 1), Attached(term, 1, 1)):
         shard.bus.receive(other, f"{shard.shard_id} {encode_message(message)}".encode())
     assert (state.highest_seen_term, state.primary_id, state.is_attached) == (0, other, False)
@@ -211,10 +215,10 @@ def test_new_aof_starts_with_shard_records_received_after_full_sync(node: Memory
     shard = shard_of(node)
     (record,) = shard.serialized_records()
     shard.driver.begin_full_sync((), 0)
-    args = encode_record(parse_shard_record(record).config)
+    args = encode_shard_config(parse_shard_record(record).config)
     shard.on_shard_record([*SHARD_RECORD_PREFIX, b"70", *(word.encode() for word in args)])
     (note,) = shard.serialized_records()
-    assert parse_shard_record(note).begin == 70
+    assert parse_shard_record(note).start_offset == 70
 
 
 def test_deposed_durable_primary_rejects_all_data_commands(node: MemoryNode) -> None:
@@ -226,7 +230,7 @@ def test_deposed_durable_primary_rejects_all_data_commands(node: MemoryNode) -> 
     assert node.call("SET", "n", "uncommitted") == "OK"
     queued = node.connect()
     assert queued.send(("MULTI",), ("KEYS", "*")) == ["OK", "QUEUED"]
-    shard.step("b" * 40, HigherTerm(shard.promised + 1))
+    shard.handle_message("b" * 40, HigherTerm(shard.promised_term + 1))
     assert not shard.is_primary
     assert queued.call("EXEC").startswith("CLUSTERDOWN")
     for spec in walk_specs(declared_commands()):
@@ -246,12 +250,12 @@ def test_durable_node_that_never_joined_shard_allows_dbsize() -> None:
 def test_new_aof_keeps_only_latest_shard_records(node: MemoryNode) -> None:
     shard = shard_of(node)
     for _ in range(5):
-        shard.on_written(node.machine.replication.offset)
+        shard.on_aof_written(node.machine.replication.offset)
         assert shard.driver.change_membership(AddShardSlots(1)) is None
     assert len(shard.serialized_records()) == 2  # The last one isn't in the AOF yet.
-    shard.on_written(node.machine.replication.offset)
-    (entry,) = parse_history(shard.serialized_records(), node.machine.replication.offset)
-    assert entry.config == shard.config
+    shard.on_aof_written(node.machine.replication.offset)
+    (entry,) = parse_shard_history(shard.serialized_records(), node.machine.replication.offset)
+    assert entry.config == shard.latest_shard_record
 
 
 def test_loading_skips_duplicate_shard_records_and_those_of_former_shard() -> None:
@@ -260,7 +264,7 @@ def test_loading_skips_duplicate_shard_records_and_those_of_former_shard() -> No
         for begin, number in ((50, 7), (10, 1), (20, 2), (30, 3))
     )
     notes = map(serialize_shard_record, (former, first, second, third, second, third))
-    assert parse_history(notes, 100) == (first, second, third)
+    assert parse_shard_history(notes, 100) == (first, second, third)
 
 
 def test_eviction_policy_in_durable_mode_logs_warning(node: MemoryNode) -> None:
@@ -284,5 +288,5 @@ def test_full_sync_marks_member_incomplete_only_if_snapshot_is_behind_log(
     shard = shard_of(node)
     assert shard.member is not None
     state = shard.member.state
-    shard.driver.begin_full_sync(state.history, state.end - missing_bytes)
-    assert state.is_incomplete is bool(missing_bytes)
+    shard.driver.begin_full_sync(state.config_history, state.log_end - missing_bytes)
+    assert state.is_log_incomplete is bool(missing_bytes)

@@ -38,14 +38,14 @@ class DurableTestNode(ClusteredNode):
 
     def __init__(self) -> None:
         super().__init__(cluster_durable="yes", appendonly="yes", cluster_node_timeout=2000)
-        self.shard, self.members = self.cluster.shard, self.cluster.shard_members
+        self.shard, self.members = self.cluster.durable_shard, self.cluster.shard_members
         self.sent: list[BusMessage] = []
         self.shard.bus.send = self._post  # type: ignore[method-assign]
         self.shard.start()
         self.nodes = self.cluster.core.state.nodes
         for node_id in (REPLICA_ID, WITNESS_ID, OTHER_ID):
             node = Node(node_id, NodeFlag.PRIMARY, 0, shard_id=node_id, ip="127.0.0.1", port=1)
-            node.link = Link(0, 0, is_inbound=False, is_up=True)
+            node.outbound_link = Link(0, 0, is_inbound=False, is_up=True)
             self.nodes[node_id] = node
 
     def _post(self, receiver: str, message: BusMessage, shard_id: str = "") -> None:
@@ -61,14 +61,16 @@ class DurableTestNode(ClusteredNode):
         node.shard_id = self.nodes[self.id].shard_id
 
     def run(self, duration_ms: int = 1000) -> DurableMembership:
-        shard, term = self.shard, self.shard.promised
+        shard, term = self.shard, self.shard.promised_term
         for _ in range(duration_ms // 100):
             self.machine.clock.monotonic_ms += 100
-            shard.on_written(offset := self.machine.replication.offset)
+            shard.on_aof_written(offset := self.machine.replication.offset)
             for node in self.nodes.values():
                 if node.replica_of == self.id:
-                    shard.step(node.node_id, messages.HeartbeatReply(term, shard.now(), 2000))
-                    shard.step(node.node_id, messages.Ack(term, offset, True))
+                    shard.handle_message(
+                        node.node_id, messages.HeartbeatReply(term, shard.now_ms(), 2000)
+                    )
+                    shard.handle_message(node.node_id, messages.Ack(term, offset, True))
                 elif node.node_id != self.id:
                     self.receive_bus_message(node.node_id, WitnessOffered())
             self.members.on_tick()
@@ -78,7 +80,7 @@ class DurableTestNode(ClusteredNode):
 @pytest.fixture
 def primary() -> DurableTestNode:
     node = DurableTestNode()
-    node.shard.driver.take_over(0)
+    node.shard.driver.force_takeover(0)
     node.attach(REPLICA_ID)
     assert node.run()[1:4] == ((node.id, REPLICA_ID), WITNESS_ID, ())
     return node
@@ -93,15 +95,18 @@ def test_witness_that_becomes_replica_becomes_durable_shard_member(
 
 def test_appointing_another_witness_replaces_current_witness(primary: DurableTestNode) -> None:
     primary.members.request_witness(OTHER_ID)
-    assert primary.members.is_changing
-    assert (primary.run().witness_id, primary.members.is_changing) == (OTHER_ID, False)
+    assert primary.members.is_membership_changing
+    assert (primary.run().witness_id, primary.members.is_membership_changing) == (OTHER_ID, False)
 
 
 def test_released_replica_that_stays_attached_rejoins_shard_after_delay(
     primary: DurableTestNode,
 ) -> None:
-    primary.members.release(REPLICA_ID)
-    assert (primary.members.is_changing, primary.members.membership().released_ids) == (True, ())
+    primary.members.release_member(REPLICA_ID)
+    assert (
+        primary.members.is_membership_changing,
+        primary.members.membership().non_member_replica_ids,
+    ) == (True, ())
     assert primary.run()[1:4] == ((primary.id,), "", (REPLICA_ID,))
     assert primary.run(3500)[1:4] == ((primary.id,), "", ())
     assert primary.run(2500)[1:4] == ((primary.id, REPLICA_ID), WITNESS_ID, ())
@@ -138,13 +143,13 @@ def test_a_member_without_its_log_does_not_vote_as_a_witness(shard_id: str) -> N
     writes.
     """
     node, version = DurableTestNode(), ConfigVersion(1, 3)
-    node.shard.driver.join(shard_id)
+    node.shard.driver.join_shard(shard_id)
     config = ShardConfig(version, (node.id, REPLICA_ID), 1, witness=Witness(WITNESS_ID, version))
     log, slots = (ConfigEntry(0, 9, config),), node.shard.slots
     stale = Member(
         REPLICA_ID, "ours", 2000, Random(1), slots, 0, hard_state=HardState(1), history=log, end=9
     )
-    requests = {each.receiver: each.message for each in stale.tick(60_000).send}
+    requests = {each.receiver: each.message for each in stale.tick(60_000).messages_to_send}
     node.receive_bus_message(REPLICA_ID, requests[node.id], shard_id="ours")
     assert node.sent == []
     node.receive_bus_message(REPLICA_ID, requests[WITNESS_ID], shard_id="ours")
@@ -159,18 +164,18 @@ def test_restart_ignores_durable_log_of_former_shard(
     keys.
     """
     node = DurableTestNode()
-    node.shard.driver.take_over(0)
-    notes, position = node.shard.serialized_records(), node.shard.position()
+    node.shard.driver.force_takeover(0)
+    notes, position = node.shard.serialized_records(), node.shard.applied_position()
     saved_count = len(node.bus.saved)
     assert node.call("CLUSTER", "REPLICATE", OTHER_ID) == "OK"
     if is_founder:
         assert node.call("CLUSTER", "REPLICATE", "NO", "ONE") == "OK"
-        node.shard.driver.take_over(0)
+        node.shard.driver.force_takeover(0)
     else:
         node.receive_bus_message(OTHER_ID, messages.Heartbeat(1, 1), shard_id="s")
     monkeypatch.setattr(PositionReader, "__init__", lambda *_, **__: None)
-    monkeypatch.setattr(PositionReader, "notes", notes, raising=False)
-    monkeypatch.setattr(PositionReader, "position", position, raising=False)
-    assert start_durable_node(node.bus.saved[saved_count - 1][0])[1].config is not None
+    monkeypatch.setattr(PositionReader, "shard_records", notes, raising=False)
+    monkeypatch.setattr(PositionReader, "last_stream_position", position, raising=False)
+    assert start_durable_node(node.bus.saved[saved_count - 1][0])[1].latest_shard_record is not None
     for stored, _ in node.bus.saved[saved_count:]:
-        assert start_durable_node(stored)[1].config is None
+        assert start_durable_node(stored)[1].latest_shard_record is None

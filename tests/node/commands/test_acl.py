@@ -176,7 +176,7 @@ def test_acl_deluser_disconnects_clients_of_deleted_user(node: MemoryNode) -> No
         "ERR The 'default' user cannot be removed"
     )
     assert node.call("ACL", "DELUSER", "alice", "alice", "nobody") == 1
-    assert client.session.close_now
+    assert client.session.is_closing_now
     assert not client.session.authenticated
     assert node.call("ACL", "USERS") == [b"default"]
 
@@ -184,7 +184,7 @@ def test_acl_deluser_disconnects_clients_of_deleted_user(node: MemoryNode) -> No
 def test_acl_deluser_of_own_user_replies_before_disconnecting(node: MemoryNode) -> None:
     client = login(node, "+@all ~* &*")
     assert client.call("ACL", "DELUSER", "alice") == 1
-    assert client.session.close_after_reply
+    assert client.session.closes_after_reply
 
 
 def test_revoking_channel_permission_disconnects_subscriber(node: MemoryNode) -> None:
@@ -192,19 +192,19 @@ def test_revoking_channel_permission_disconnects_subscriber(node: MemoryNode) ->
     client.call("HELLO", "3")
     client.send(("SUBSCRIBE", "news.a"))
     node.call("ACL", "SETUSER", "alice", "&other")
-    assert not client.session.close_now
+    assert not client.session.is_closing_now
     client.send(("PSUBSCRIBE", "news.*"))
     node.call("ACL", "SETUSER", "alice", "&more")
-    assert not client.session.close_now
+    assert not client.session.is_closing_now
     node.call("ACL", "SETUSER", "alice", "resetchannels", "&news.a")
-    assert client.session.close_now
+    assert client.session.is_closing_now
 
 
 def test_client_kill_user_disconnects_clients_of_that_user(node: MemoryNode) -> None:
     client = login(node, "+@all")
     assert node.call("CLIENT", "KILL", "USER", "nobody") == Failure("ERR No such user 'nobody'")
     assert node.call("CLIENT", "KILL", "USER", "alice") == 1
-    assert client.session.close_now
+    assert client.session.is_closing_now
 
 
 # --- the commands ----------------------------------------------------------------------------
@@ -265,7 +265,9 @@ def test_user_directives_define_acl_users_and_survive_config_rewrite() -> None:
         b"user default on nopass sanitize-payload ~* &* +@all -debug",
     ]
     assert node.call("DEBUG", "SLEEP", "0").startswith("NOPERM")
-    rewritten = node.machine.config.rewrite("user old on\n", node.machine.accounts.lines())
+    rewritten = node.machine.config.rewrite(
+        "user old on\n", node.machine.accounts.user_config_lines()
+    )
     assert [line for line in rewritten.splitlines() if line.startswith("user")] == [
         "user alice on nopass sanitize-payload resetchannels -@all +get",
         "user default on nopass sanitize-payload ~* &* +@all -debug",
@@ -290,13 +292,13 @@ def test_acl_load_and_save_fail_without_aclfile(node: MemoryNode) -> None:
 def test_clients_get_noauth_until_aclfile_is_loaded() -> None:
     node = MemoryNode(aclfile="users.acl")
     assert node.call("PING").startswith("NOAUTH")
-    node.machine.accounts.file = MemoryAclFile(b"user alice on nopass +@all")
+    node.machine.accounts.acl_file = MemoryAclFile(b"user alice on nopass +@all")
     node.machine.accounts.load_file()
     assert node.connect().call("PING") == "PONG"
 
 
 def test_acl_save_and_load_use_aclfile_and_report_errors(node: MemoryNode) -> None:
-    file = node.machine.accounts.file = MemoryAclFile()
+    file = node.machine.accounts.acl_file = MemoryAclFile()
     staying, leaving = login(node, "+@all ~*"), node.connect()
     node.call("ACL", "SETUSER", "bob", "on", "nopass", "+@all")
     leaving.call("AUTH", "bob", "x")
@@ -306,8 +308,8 @@ def test_acl_save_and_load_use_aclfile_and_report_errors(node: MemoryNode) -> No
     file.text = b"user alice on nopass +get ~a\n"
     assert node.call("ACL", "LOAD") == "OK"
     assert node.call("ACL", "USERS") == [b"alice", b"default"]
-    assert leaving.session.close_now
-    assert not staying.session.close_now
+    assert leaving.session.is_closing_now
+    assert not staying.session.is_closing_now
     assert staying.call("GET", "b").startswith("NOPERM")
     file.text = b"user carol +nosuch\n"
     assert node.call("ACL", "LOAD") == Failure(

@@ -353,7 +353,7 @@ def test_blocking_list_commands_return_null_immediately_in_multi(node: MemoryNod
         ("BLMOVE", "a", "b", "LEFT", "LEFT", 0),
         ("BRPOPLPUSH", "a", "b", 0),
     ]
-    reply = node.receive(["MULTI"], *queued, ["EXEC"])
+    reply = node.send_undecoded(["MULTI"], *queued, ["EXEC"])
     assert reply.endswith(b"*4\r\n*-1\r\n*-1\r\n$-1\r\n$-1\r\n")
     assert len(node.machine.parts[BlockedClients]) == 0
 
@@ -398,7 +398,7 @@ def test_requests_sent_while_blocked_are_answered_after_blpop_reply(node: Memory
     client = blocked_client(node, "BLPOP", "a", 0)
     assert client.send(["PING"], ["ECHO", "x"]) == []
     node.call("RPUSH", "a", 1)
-    replies = node.machine.proceed(client.session)
+    replies = node.machine.run_backlog(client.session)
     assert replies == b"*2\r\n$1\r\na\r\n$1\r\n1\r\n+PONG\r\n$1\r\nx\r\n"
 
 
@@ -433,7 +433,7 @@ def test_blpop_is_not_served_until_write_pause_ends(node: MemoryNode) -> None:
     pause = node.machine.parts[RequestHolds]
     pause.pause("test", PauseMode.WRITE, START_MS + 1000)
     # Simulate a write that bypasses the pause, as the replication stream does.
-    node.machine.gate.postpone = None
+    node.machine.gate.postpone_check = None
     node.call("RPUSH", "a", 1)
     assert client.take_pushed() == []
     node.advance(1000)
@@ -447,7 +447,7 @@ def test_serving_last_blocked_client_leaves_no_pending_effects() -> None:
     node.call("RPUSH", "a", 1)
     assert client.take_pushed() == [b"1"]
     effects = node.machine.keyspace.effects
-    assert not effects.observed
+    assert not effects.has_consumers
     assert effects.take_batch() is None
     assert effects._replacement_commands is None
     node.set_effect_recording(True)

@@ -85,11 +85,11 @@ def test_client_kill_combines_filters_and_skips_caller_by_default(node: MemoryNo
     subscriber.call("SUBSCRIBE", "a")
     assert node.call("CLIENT", "KILL", "TYPE", "pubsub", "ID", other.session.id) == 0
     assert node.call("CLIENT", "KILL", "TYPE", "pubsub") == 1
-    assert subscriber.session.close_now
-    assert not other.session.close_now
+    assert subscriber.session.is_closing_now
+    assert not other.session.is_closing_now
     assert node.call("CLIENT", "KILL", "ID", node.session.id) == 0
     assert node.call("CLIENT", "KILL", "ID", node.session.id, "SKIPME", "no") == 1
-    assert node.session.close_after_reply
+    assert node.session.closes_after_reply
 
 
 @pytest.mark.parametrize(
@@ -126,7 +126,7 @@ def test_client_kill_closes_clients_matching_all_filters(filters: str, ended: st
     clients[3].call("SUBSCRIBE", "a")
     reply = node.call("CLIENT", "KILL", *filters.split())
     assert reply == ("OK" if len(filters.split()) == 1 else len(ended))
-    closed = [each.session.close_now or each.session.close_after_reply for each in clients]
+    closed = [each.session.is_closing_now or each.session.closes_after_reply for each in clients]
     assert "".join(str(index) for index, is_closed in enumerate(closed) if is_closed) == ended
 
 
@@ -223,7 +223,7 @@ def test_client_pause_all_also_delays_unpause_and_new_pause(node: MemoryNode) ->
     assert node.send(("CLIENT", "PAUSE", 10, "WRITE")) == []
     node.advance(100)
     node.tick()
-    assert other.machine.proceed(other.session) == b"+OK\r\n"
+    assert other.machine.run_backlog(other.session) == b"+OK\r\n"
 
 
 def test_client_pause_write_suspends_expiration_and_eviction(node: MemoryNode) -> None:

@@ -24,7 +24,7 @@ from clustrio.node.dispatch.registry import (
 from clustrio.node.dispatch.unsupported import UNSUPPORTED_COMMANDS
 from clustrio.node.extensions.declaring import EXTENSION_COMMAND_GROUP
 from clustrio.node.resp.encoder import RESP2, RESP3
-from clustrio.slots.keyspec import BeginIndex, KeySpec, keynum, one_key
+from clustrio.slots.keyspec import BeginIndex, KeySpec, keynum_spec, single_key_spec
 
 from ...support.engines import NEWEST_ENGINES, REDIS_8_8
 from ...support.memory_node import DecodedReply, DecodedSet, Failure, MemoryNode, decode_replies
@@ -77,7 +77,7 @@ def _reply_to_python(reply: Reply) -> DecodedReply:
     if not isinstance(reply.value, tuple):
         return reply.value.decode() if isinstance(reply.value, bytes) else reply.value
     items = [_reply_to_python(item) for item in reply.items]
-    return dict(zip(items[::2], items[1::2], strict=True)) if reply.kind == b"%" else items
+    return dict(zip(items[::2], items[1::2], strict=True)) if reply.type_byte == b"%" else items
 
 
 def _without_order(plain: DecodedReply) -> DecodedReply:
@@ -163,11 +163,13 @@ def test_command_info_fields_have_same_resp_types_as_real_redis(
 ) -> None:
     theirs = redis.call("COMMAND", "INFO", name).items[0]
     ours = decode_replies(command_info_entry(RESP3, COMMAND_SPECS[name]))[0]
-    assert [RESP_TYPES[type(field)] for field in ours] == [field.kind for field in theirs.items]
+    assert [RESP_TYPES[type(field)] for field in ours] == [
+        field.type_byte for field in theirs.items
+    ]
     for our_field, field in zip(ours, theirs.items, strict=True):
         if isinstance(our_field, list):
             found = {RESP_TYPES[type(item)] for item in our_field}
-            assert found == {item.kind for item in field.items}
+            assert found == {item.type_byte for item in field.items}
 
 
 GETKEYS_REQUESTS: Final = [
@@ -196,14 +198,14 @@ def test_command_getkeys_matches_real_redis(redis: RawClient, line: str) -> None
     theirs = redis.call("COMMAND", "GETKEYS", *line.split())
     ours = MemoryNode().call("COMMAND", "GETKEYS", *line.split())
     if isinstance(ours, Failure):
-        assert theirs.kind == b"-"
+        assert theirs.type_byte == b"-"
         assert ours.encode() == theirs.value
     else:
         assert ours == [item.value for item in theirs.items]
 
 
 def test_sort_routing_keys_include_store_destination() -> None:
-    keys_of = MemoryNode().machine.gate.commands[b"SORT"].key_finder
+    keys_of = MemoryNode().machine.gate.commands_by_original_name[b"SORT"].key_finder
     assert keys_of is not None
     assert keys_of([b"SORT", b"a", b"BY", b"STORE", b"store", b"d"]) == [b"a", b"d"]
 
@@ -212,14 +214,14 @@ def node_with_fake_command(keys: tuple[KeySpec, ...], flags: str = "") -> Memory
     """Return a node with a fake command, TAKES, that has the given key specs and flags."""
     node = MemoryNode()
     gate = node.machine.gate
-    base = gate.names[b"PING"].spec
-    spec = attrs.evolve(base, name="TAKES", keys=keys, flags=parse_flags(flags))
-    gate.names[b"TAKES"] = Command(spec)
+    base = gate.commands_by_name[b"PING"].spec
+    spec = attrs.evolve(base, name="TAKES", key_specs=keys, flags=parse_flags(flags))
+    gate.commands_by_name[b"TAKES"] = Command(spec)
     return node
 
 
 def test_getkeys_with_bad_numkeys_is_empty_only_with_no_mandatory_keys() -> None:
-    keys = (keynum(2, "RO", "ACCESS"),)
+    keys = (keynum_spec(2, "RO", "ACCESS"),)
     request = ("COMMAND", "GETKEYS", "TAKES", "x", "a")
     assert node_with_fake_command(keys, "no_mandatory_keys").call(*request) == []
     assert node_with_fake_command(keys).call(*request) == Failure(
@@ -228,19 +230,21 @@ def test_getkeys_with_bad_numkeys_is_empty_only_with_no_mandatory_keys() -> None
 
 
 def test_command_getkeys_omits_not_key_arguments() -> None:
-    node = node_with_fake_command((one_key(1, "NOT_KEY"),))
+    node = node_with_fake_command((single_key_spec(1, "NOT_KEY"),))
     assert node.call("COMMAND", "GETKEYS", "TAKES", "a") == Failure(
         "ERR The command has no key arguments"
     )
-    node = node_with_fake_command((one_key(1, "NOT_KEY"), one_key(2, "RO", "ACCESS")))
+    node = node_with_fake_command(
+        (single_key_spec(1, "NOT_KEY"), single_key_spec(2, "RO", "ACCESS"))
+    )
     assert node.call("COMMAND", "GETKEYS", "TAKES", "a", "b") == [b"b"]
 
 
 @pytest.mark.parametrize("spec", COMMAND_SPECS.values(), ids=COMMAND_SPECS)
 def test_command_argument_declarations_are_consistent_with_arity(spec: CommandSpec) -> None:
-    arguments = parse_arguments(spec.args)
+    arguments = parse_arguments(spec.args_syntax)
     name_arg_count = 2 if spec.parent else 1
-    takes_arguments = spec.arity not in (name_arg_count, -name_arg_count) or bool(spec.keys)
+    takes_arguments = spec.arity not in (name_arg_count, -name_arg_count) or bool(spec.key_specs)
     if takes_arguments and not spec.subcommands:
         assert arguments, "the command takes arguments, but declares none"
     required_count = sum(1 for argument in arguments if not argument.is_optional)
@@ -251,9 +255,9 @@ def test_command_argument_declarations_are_consistent_with_arity(spec: CommandSp
 
 @pytest.mark.parametrize("spec", COMMAND_SPECS.values(), ids=COMMAND_SPECS)
 def test_key_spec_positions_come_after_command_name(spec: CommandSpec) -> None:
-    for keys in spec.keys:
-        if isinstance(keys.begin, BeginIndex):
-            assert keys.begin.position >= (2 if spec.parent else 1)
+    for keys in spec.key_specs:
+        if isinstance(keys.start_offset, BeginIndex):
+            assert keys.start_offset.position >= (2 if spec.parent else 1)
 
 
 def test_command_info_reply_is_cached_per_protocol() -> None:

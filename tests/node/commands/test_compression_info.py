@@ -81,7 +81,7 @@ def test_compression_savings_and_costs_are_reported_until_reset() -> None:
     assert {reset[name] for name in (*COMPRESSION_COUNTERS, *COMPRESSION_TIMERS)} == {0}
     assert reset["saved_bytes"] == after["saved_bytes"]
     node.call("FLUSHALL")
-    node.session.context.garbage.step(lambda: False)
+    node.session.context.lazy_free.step(lambda: False)
     assert {
         compression_stats(node)[name] for name in ("values", "dictionaries", "mem_compression")
     } == {0}
@@ -91,7 +91,7 @@ def test_compression_savings_and_costs_are_reported_until_reset() -> None:
 def test_memory_usage_reports_the_compressed_size() -> None:
     node = node_with_compressible_values()
     # Recently used documents stay unpacked, and therefore uncompressed.
-    node.session.db.pack(b"json:0")
+    node.session.db.pack_value_inline(b"json:0")
     compress(node)
     for kind in ("string", "hash", "json"):
         key = f"{kind}:0"

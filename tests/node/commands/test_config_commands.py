@@ -50,7 +50,7 @@ def test_config_set_http_port_accepts_only_its_current_value() -> None:
 def test_config_set_applies_new_values_to_components() -> None:
     node = MemoryNode()
     assert node.call("CONFIG", "SET", "slowlog-log-slower-than", "0", "hz", "50") == "OK"
-    assert node.machine.parts[RequestStats].slow.threshold == 0
+    assert node.machine.parts[RequestStats].slow_log.threshold == 0
     assert node.machine.config.hz == 50
 
 
@@ -139,6 +139,6 @@ def test_config_resetstat_resets_counters() -> None:
     assert machine.parts[RequestStats].error_counts == {}
     assert machine.parts[RequestStats].error_total == 0
     assert (node.session.db.hits, node.session.db.misses) == (0, 0)
-    assert not any(machine.gate.commands[b"GET"].statistics.histogram)
+    assert not any(machine.gate.commands_by_original_name[b"GET"].statistics.histogram)
     node.call("PING")
     assert machine.parts[TrafficStats].commands_total() == 2

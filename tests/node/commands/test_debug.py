@@ -68,11 +68,11 @@ def test_debug_pause_cron_still_times_out_blocked_clients() -> None:
     node.advance(5000)
     node.tick()
     assert waiting.session.wait is None
-    assert (waiting.session.close_now, node.session.close_now) == (False, False)
+    assert (waiting.session.is_closing_now, node.session.is_closing_now) == (False, False)
     assert node.machine.keyspace.database(0).key_count() == 1
     node.call("DEBUG", "PAUSE-CRON", 0)
     node.tick()
-    assert (waiting.session.close_now, node.session.close_now) == (True, False)
+    assert (waiting.session.is_closing_now, node.session.is_closing_now) == (True, False)
     assert node.machine.keyspace.database(0).key_count() == 0
 
 
@@ -121,9 +121,9 @@ def test_debug_subcommands_set_flags_change_repl_id_and_write_log() -> None:
     assert switches.allow_noscript_commands
     assert isinstance(node.call("EVAL", "return redis.call('CLIENT', 'ID')", 0), int)
     assert "not allowed" in node.call("EVAL", "return redis.call('CLIENT', 'REPLY', 'OFF')", 0)
-    before = node.machine.replication.ids.identity
+    before = node.machine.replication.ids.replid
     node.call("DEBUG", "CHANGE-REPL-ID")
-    assert node.machine.replication.ids.identity != before
+    assert node.machine.replication.ids.replid != before
     node.call("DEBUG", "LOG", b"some\xfftext")
     assert node.log.lines[-1] == "DEBUG LOG: some\xfftext"
 

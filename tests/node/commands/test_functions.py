@@ -60,7 +60,7 @@ def test_failed_function_load_replace_keeps_old_library(code: str, reason: str) 
     node = _node_with_library()
     # Each timer reading advances by 100 ms, so the time limit is reached quickly.
     readings = count(step=100_000_000)
-    node.machine.parts[NodeContext].timer = lambda: next(readings)
+    node.machine.parts[NodeContext].timer_ns = lambda: next(readings)
     library_code = f"{_LIBRARY_SHEBANG}local new = redis.register_function new('new', new) {code}"
     reply = node.call("FUNCTION", "LOAD", "REPLACE", library_code)
     assert reply == f"ERR Error registering functions: ERR {reason}"

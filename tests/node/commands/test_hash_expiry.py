@@ -9,7 +9,7 @@ from clustrio.node.formats.rdb import (
     RdbMetadata,
     ReadOptions,
     SnapshotReader,
-    write_snapshot,
+    encode_snapshot_chunks,
 )
 
 from ...support.memory_node import DecodedReply, Failure, MemoryNode
@@ -209,7 +209,11 @@ def test_active_field_expiry_finds_hash_after_rename_copy_move_or_swapdb(
     node.tick()
     keyspace = node.machine.keyspace
     names = (b"h", b"other")
-    assert not any(keyspace.database(index).holds(name) for index in (0, 1) for name in names)
+    assert not any(
+        keyspace.database(index).contains_even_if_expired(name)
+        for index in (0, 1)
+        for name in names
+    )
 
 
 def test_active_field_expiry_finds_hash_loaded_from_rdb(node: MemoryNode) -> None:
@@ -217,13 +221,13 @@ def test_active_field_expiry_finds_hash_loaded_from_rdb(node: MemoryNode) -> Non
     other = MemoryNode()
     sink = KeyspaceSink(other.machine.keyspace, now_ms=other.clock.now_ms, drop_expired=True)
     reader = SnapshotReader(ReadOptions(), sink)
-    for chunk in write_snapshot(node.machine.keyspace, RdbMetadata()):
+    for chunk in encode_snapshot_chunks(node.machine.keyspace, RdbMetadata()):
         reader.feed(chunk)
     reader.finish()
-    assert other.session.db.holds(b"h")
+    assert other.session.db.contains_even_if_expired(b"h")
     other.advance(3_600_000)
     other.tick()
-    assert not other.session.db.holds(b"h")
+    assert not other.session.db.contains_even_if_expired(b"h")
 
 
 def test_overwritten_hash_is_eventually_dropped_from_field_expiry_index(node: MemoryNode) -> None:

@@ -34,8 +34,8 @@ def reply_without_timings(reply: Reply) -> object:
     if not isinstance(reply.value, tuple):
         return reply
     names = [b"", *(item.value for item in reply.items)]
-    return reply.kind, [
-        item.kind if str(name).endswith(("-us'", "-ms'")) else reply_without_timings(item)
+    return reply.type_byte, [
+        item.type_byte if str(name).endswith(("-us'", "-ms'")) else reply_without_timings(item)
         for name, item in zip(names, reply.items, strict=False)
     ]
 
@@ -53,7 +53,9 @@ def test_hotkeys_replies_match_real_redis(in_cluster: str) -> None:
     ):
         for client in (ours, theirs):
             client.call("CLUSTER", "ADDSLOTSRANGE", 0, 16_000)
-        wait_for(lambda: ours.call("GET", "a").kind == theirs.call("GET", "a").kind == b"$")
+        wait_for(
+            lambda: ours.call("GET", "a").type_byte == theirs.call("GET", "a").type_byte == b"$"
+        )
         refused = [f"HOTKEYS START {each}" for each in INVALID_START_ARGS.split("|")]
         for line in [*refused, *HOTKEYS_REQUESTS.split("|")]:
             replies = [

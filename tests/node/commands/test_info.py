@@ -67,9 +67,9 @@ def test_info_separates_sections_with_one_empty_line(node: MemoryNode) -> None:
         node.call("INFO", "keyspace", "cluster")
         == b"# Cluster\r\ncluster_enabled:0\r\n\r\n# Keyspace\r\n"
     )
-    assert node.receive(["INFO", "nope"]) == b"$0\r\n\r\n"
+    assert node.send_undecoded(["INFO", "nope"]) == b"$0\r\n\r\n"
     node.call("HELLO", 3)
-    assert node.receive(["INFO", "keyspace"]) == b"=16\r\ntxt:# Keyspace\r\n\r\n"
+    assert node.send_undecoded(["INFO", "keyspace"]) == b"=16\r\ntxt:# Keyspace\r\n\r\n"
 
 
 def test_info_with_binary_section_name_returns_empty_reply() -> None:
@@ -392,11 +392,13 @@ def test_info_counts_expired_subkeys_and_query_buffer_disconnections() -> None:
     node.advance(20)
     assert node.call("HGETALL", "h") == [b"c", b"3"]
     greedy = node.connect()
-    greedy.machine.receive(greedy.session, b"*2\r\n$4\r\nECHO\r\n$9000000\r\n" + b"x" * 1_100_000)
+    greedy.machine.process_input(
+        greedy.session, b"*2\r\n$4\r\nECHO\r\n$9000000\r\n" + b"x" * 1_100_000
+    )
     exact = node.connect()
     request = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1048576\r\n" + b"x" * 1048576 + b"\r\n"
     for start in range(0, len(request), 65536):
-        assert exact.machine.receive(exact.session, request[start : start + 65536]) == b""
+        assert exact.machine.process_input(exact.session, request[start : start + 65536]) == b""
     assert node.call("EXISTS", "k") == 0
     found = info(node, "stats")
     assert found["expired_subkeys"] == "2"
@@ -408,18 +410,18 @@ def test_info_counts_expired_subkeys_and_query_buffer_disconnections() -> None:
 def test_blocked_client_is_disconnected_above_query_buffer_limit() -> None:
     node = MemoryNode(client_query_buffer_limit="1mb")
     client = node.connect()
-    assert client.receive(("BLPOP", "k", 0)) == b""
+    assert client.send_undecoded(("BLPOP", "k", 0)) == b""
     for _ in range(9):
-        assert client.receive(("SET", "a", "x" * 100_000)) == b""
+        assert client.send_undecoded(("SET", "a", "x" * 100_000)) == b""
     assert client_bytes(client.session) > 900_000
     assert node.call("RPUSH", "k", "v") == 1
     assert client.send(("PING",)) == [[b"k", b"v"], *["OK"] * 9, "PONG"]
-    assert client.receive(("BLPOP", "k", 0)) == b""
+    assert client.send_undecoded(("BLPOP", "k", 0)) == b""
     for _ in range(11):
-        client.receive(("SET", "a", "x" * 100_000))
-    assert client.session.close_now
+        client.send_undecoded(("SET", "a", "x" * 100_000))
+    assert client.session.is_closing_now
 
 
 def test_info_errorstats_preserves_non_ascii_error_codes(node: MemoryNode) -> None:
     node.call("EVAL", b"return redis.error_reply('\xff\xc3\xa4BAD text')", 0)
-    assert b"errorstat_\xff\xc3\xa4BAD:count=1" in node.receive(["INFO", "errorstats"])
+    assert b"errorstat_\xff\xc3\xa4BAD:count=1" in node.send_undecoded(["INFO", "errorstats"])

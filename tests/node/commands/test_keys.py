@@ -133,5 +133,5 @@ def _error_bypassing_gate(node: MemoryNode, request: tuple[CommandArg, ...]) -> 
     """
     args = [str(arg).encode() for arg in request]
     with pytest.raises(CommandError) as caught:
-        node.machine.gate.commands[args[0]].function(node.session, args)
+        node.machine.gate.commands_by_original_name[args[0]].function(node.session, args)
     return caught.value.text

@@ -56,7 +56,7 @@ def test_flush_and_swapdb_report_affected_databases_to_watchers(
 ) -> None:
     node.call("SELECT", 2)
     node.call(*words)
-    assert node.take_batches()[-1].flushed == flushed
+    assert node.take_batches()[-1].flushed_databases == flushed
 
 
 @pytest.mark.parametrize(
@@ -74,7 +74,7 @@ def test_key_commands_report_touched_keys_and_databases_to_watchers(
 ) -> None:
     node.call(*words)
     (batch,) = node.take_batches()
-    assert set(batch.touched) == touched
+    assert set(batch.touched_keys) == touched
 
 
 @pytest.mark.parametrize(
@@ -94,5 +94,5 @@ def test_key_commands_emit_new_and_keymiss_events(
 ) -> None:
     node.call(*words)
     events = [event for batch in node.take_batches() for event in batch.events]
-    found = [(event.kind, event.name, event.key, event.database) for event in events]
+    found = [(event.event_class, event.name, event.key, event.database) for event in events]
     assert [event for event in found if event[0] in "nm"] == expected

@@ -17,7 +17,7 @@ def test_replica_hides_expired_key_without_deleting_it(node: MemoryNode) -> None
     node.machine.keyspace.set_is_replica(True)
     db = node.session.db
     assert node.call("PEXPIREAT", "k", START_MS - 5) == 1
-    assert db.stored(b"k") == b"v"
+    assert db.get_even_if_expired(b"k") == b"v"
     assert db.expiry(b"k") == START_MS - 5
     assert node.call("GET", "k") is None
     assert node.take_propagated() == [[b"PEXPIREAT", b"k", b"%d" % (START_MS - 5)]]

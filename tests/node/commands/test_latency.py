@@ -22,9 +22,9 @@ def node_with_latency_spikes() -> MemoryNode:
     node = MemoryNode(latency_monitor_threshold=10)
     monitor = node.machine.parts[RequestStats].latency
     for length in (100, 300, 20):
-        monitor.note("command", length)
+        monitor.record_duration("command", length)
         node.advance(60_000)
-    monitor.note("fast-command", 15)
+    monitor.record_duration("fast-command", 15)
     return node
 
 
@@ -44,24 +44,24 @@ def test_latency_latest_and_history_report_recorded_spikes() -> None:
 
 def test_latency_monitor_records_nothing_below_threshold_or_if_disabled() -> None:
     node = MemoryNode(latency_monitor_threshold=10)
-    node.machine.parts[RequestStats].latency.note("command", 9)
+    node.machine.parts[RequestStats].latency.record_duration("command", 9)
     assert node.call("LATENCY", "LATEST") == []
     node.call("CONFIG", "SET", "latency-monitor-threshold", 0)
-    node.machine.parts[RequestStats].latency.note("command", 900)
+    node.machine.parts[RequestStats].latency.record_duration("command", 900)
     assert node.call("LATENCY", "LATEST") == []
 
 
 def test_latency_history_keeps_only_longest_spike_per_second() -> None:
     node = MemoryNode(latency_monitor_threshold=10)
     for length in (30, 50, 40):
-        node.machine.parts[RequestStats].latency.note("command", length)
+        node.machine.parts[RequestStats].latency.record_duration("command", length)
     assert node.call("LATENCY", "HISTORY", "command") == [[START_S, 50]]
 
 
 def test_latency_history_drops_oldest_samples_when_full() -> None:
     node = MemoryNode(latency_monitor_threshold=1)
     for _ in range(HISTORY_LENGTH + 5):
-        node.machine.parts[RequestStats].latency.note("command", 30)
+        node.machine.parts[RequestStats].latency.record_duration("command", 30)
         node.advance(1000)
     history = node.call("LATENCY", "HISTORY", "command")
     assert len(history) == HISTORY_LENGTH
@@ -88,7 +88,7 @@ def test_latency_reset_clears_named_or_all_events(
 def test_slow_command_is_recorded_as_latency_spike() -> None:
     node = MemoryNode(latency_monitor_threshold=50, enable_debug_command="yes")
     slept_ns: list[int] = []
-    node.machine.parts[NodeContext].timer = lambda: sum(slept_ns)
+    node.machine.parts[NodeContext].timer_ns = lambda: sum(slept_ns)
     node.process.sleep = lambda seconds: slept_ns.append(int(seconds * 1e9))
     node.call("DEBUG", "SLEEP", "0.06")
     assert node.call("LATENCY", "LATEST") == [[b"command", START_S, 60, 60]]
@@ -127,7 +127,7 @@ def test_slow_expire_and_eviction_cycles_are_recorded_as_latency_spikes() -> Non
     node.call("SET", "dies", 1, "PX", 10)
     node.advance(20)
     context = node.machine.parts[NodeContext]
-    context.timer = context.chores.timer = count(step=25_000_000).__next__
+    context.timer_ns = context.chores.timer = count(step=25_000_000).__next__
     node.tick()
     node.call("CONFIG", "SET", "maxmemory", 1)
     node.tick()

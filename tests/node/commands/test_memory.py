@@ -2,7 +2,7 @@
 
 import pytest
 
-from clustrio.node.core import LIFETIME_BYTES
+from clustrio.node.core import TTL_OVERHEAD_BYTES
 
 from ...support.memory_node import MemoryNode, info
 
@@ -16,7 +16,7 @@ def test_memory_usage_grows_with_value_size_and_ttl(node: MemoryNode) -> None:
     assert 950 < node.call("MEMORY", "USAGE", "a") - small < 1010
     plain = node.call("MEMORY", "USAGE", "a")
     node.call("EXPIRE", "a", 100)
-    assert node.call("MEMORY", "USAGE", "a") >= plain + LIFETIME_BYTES
+    assert node.call("MEMORY", "USAGE", "a") >= plain + TTL_OVERHEAD_BYTES
     assert node.call("MEMORY", "USAGE", "missing") is None
 
 
@@ -43,7 +43,7 @@ def test_memory_stats_agrees_with_info_memory(node: MemoryNode) -> None:
     node.call("SET", "b", b"x")
     stats = node.call("MEMORY", "STATS")
     assert stats[b"keys.count"] == 2
-    assert stats[b"db.0"][b"overhead.hashtable.expires"] == LIFETIME_BYTES
+    assert stats[b"db.0"][b"overhead.hashtable.expires"] == TTL_OVERHEAD_BYTES
     assert stats[b"db.2"][b"overhead.hashtable.expires"] == 0
     assert isinstance(stats[b"dataset.percentage"], float)
     assert stats[b"total.allocated"] == (stats[b"dataset.bytes"] + stats[b"overhead.total"])

@@ -127,7 +127,7 @@ def test_monitor_shows_queued_commands_only_at_exec() -> None:
 
 def test_monitor_client_receives_own_reply_before_monitor_line() -> None:
     _, monitor_client = node_with_monitor()
-    assert monitor_client.receive(["PING"]) == (
+    assert monitor_client.send_undecoded(["PING"]) == (
         f'+PONG\r\n{TIMESTAMP_PREFIX} [0 127.0.0.1:50002] "PING"\r\n'.encode()
     )
 
@@ -142,7 +142,7 @@ def test_monitor_client_cannot_access_keyspace(request_: str) -> None:
 
 def test_repeated_monitor_command_is_ignored_without_reply() -> None:
     node, monitor_client = node_with_monitor()
-    assert monitor_client.receive(["MONITOR"]) == b""
+    assert monitor_client.send_undecoded(["MONITOR"]) == b""
     node.call("PING")
     assert len(take_monitor_lines(monitor_client)) == 1
 
@@ -165,7 +165,7 @@ def test_monitor_clients_receive_same_lines_until_reset_or_disconnect() -> None:
     assert take_monitor_lines(first) == []
     assert len(take_monitor_lines(second)) == 1
     node.machine.clients.disconnect(second.session)
-    assert node.machine.gate.monitor is None
+    assert node.machine.gate.monitor_callback is None
 
 
 def test_monitor_disables_fast_path_only_while_active() -> None:
@@ -181,9 +181,9 @@ def test_monitor_disables_fast_path_only_while_active() -> None:
 
 def test_monitor_client_is_woken_once_per_pipeline() -> None:
     node, monitor_client = node_with_monitor()
-    node.machine.clients.awake.clear()
+    node.machine.clients.ready_sessions.clear()
     node.send(*[("PING",)] * 10)
-    assert node.machine.clients.awake == [monitor_client.session]
+    assert node.machine.clients.ready_sessions == [monitor_client.session]
     assert len(take_monitor_lines(monitor_client)) == 10
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from clustrio.node.data.database import Database
 from clustrio.node.values.glob import glob_match
-from clustrio.node.values.scanning import SLOT_KEYS_MAX, maybe_slot_of_pattern
+from clustrio.node.values.scanning import SINGLE_STEP_SLOT_KEYS_MAX, maybe_slot_of_pattern
 from clustrio.slots.hashing import key_slot
 
 from ...support.memory_node import CommandArg, Failure, MemoryNode, node_without_effect_recording
@@ -173,7 +173,7 @@ def test_scan_returns_approximately_count_keys(node: MemoryNode, count: int) -> 
     db = node.session.db
     for number in range(2000):
         db.set(b"key:%d" % number, b"v")
-    largest_slot_size = max(map(db.keys_in_slot, db.non_empty_slots()))
+    largest_slot_size = max(map(db.count_keys_in_slot, db.non_empty_slots()))
     cursor, page = node.call("SCAN", 0, "COUNT", count)
     assert min(count, 2000) <= len(page) < min(count, 2000) + largest_slot_size
     assert (cursor == b"0") == (count >= 2000)
@@ -181,14 +181,14 @@ def test_scan_returns_approximately_count_keys(node: MemoryNode, count: int) -> 
 
 @pytest.mark.parametrize("count", [1, 10, 300, 5000])
 def test_scan_splits_large_slot_across_multiple_calls(node: MemoryNode, count: int) -> None:
-    keys = {b"{tag}%d" % number for number in range(SLOT_KEYS_MAX * 4)}
+    keys = {b"{tag}%d" % number for number in range(SINGLE_STEP_SLOT_KEYS_MAX * 4)}
     keys |= {b"key:%d" % number for number in range(100)}
     for key in keys:
         node.session.db.set(key, b"v")
     cursor, found = b"0", []
     while True:
         cursor, page = node.call("SCAN", cursor, "COUNT", count)
-        assert len(page) <= max(count, 1) + SLOT_KEYS_MAX
+        assert len(page) <= max(count, 1) + SINGLE_STEP_SLOT_KEYS_MAX
         found += page
         if cursor == b"0":
             break
@@ -211,12 +211,12 @@ def test_scan_returns_later_slots_fully_if_current_slot_is_emptied(node: MemoryN
     is emptied mid-scan.
     """
     db = node.session.db
-    large_slot_keys = [b"{b}%d" % number for number in range(SLOT_KEYS_MAX + 1)]
+    large_slot_keys = [b"{b}%d" % number for number in range(SINGLE_STEP_SLOT_KEYS_MAX + 1)]
     rest = [b"key:%d" % number for number in range(2000)]
     rest = [key for key in rest if key_slot(key) > key_slot(b"b")]
     for key in large_slot_keys + rest:
         db.set(key, b"v")
-    cursor, _ = node.call("SCAN", 0, "COUNT", SLOT_KEYS_MAX - 5)
+    cursor, _ = node.call("SCAN", 0, "COUNT", SINGLE_STEP_SLOT_KEYS_MAX - 5)
     assert int(cursor) & 0x3FFF == key_slot(b"b")
     assert int(cursor) >> 14 > 0
     for key in large_slot_keys:
@@ -232,7 +232,7 @@ def test_scan_returns_later_slots_fully_if_current_slot_is_emptied(node: MemoryN
 
 
 @pytest.mark.parametrize("seed", range(6))
-@pytest.mark.parametrize("crowd", [50, SLOT_KEYS_MAX * 3])
+@pytest.mark.parametrize("crowd", [50, SINGLE_STEP_SLOT_KEYS_MAX * 3])
 def test_scan_returns_every_key_present_throughout_iteration(
     node: MemoryNode, seed: int, crowd: int
 ) -> None:

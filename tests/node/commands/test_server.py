@@ -12,15 +12,15 @@ def test_shutdown_stops_process_without_replying(words: tuple[str, ...]) -> None
     node = MemoryNode()
     codes: list[int] = []
     node.process.stop = codes.append
-    assert node.receive(["SHUTDOWN", *words]) == b""
+    assert node.send_undecoded(["SHUTDOWN", *words]) == b""
     assert codes == [0]
-    assert node.session.close_after_reply
+    assert node.session.closes_after_reply
 
 
 def test_commands_pipelined_after_shutdown_are_not_executed() -> None:
     node = MemoryNode()
     node.process.stop = lambda code: None
-    assert node.receive(["SHUTDOWN"], ["SET", "a", "b"]) == b""
+    assert node.send_undecoded(["SHUTDOWN"], ["SET", "a", "b"]) == b""
     assert node.machine.keyspace.database(0).key_count() == 0
 
 
@@ -43,7 +43,7 @@ def test_failed_or_invalid_shutdown_returns_error_and_keeps_running(
     node.process.stop = codes.append
     assert node.call("SHUTDOWN", *words) == refusal
     assert codes == []
-    assert not node.session.close_after_reply
+    assert not node.session.closes_after_reply
 
 
 @pytest.mark.parametrize("words", ["SAVE", "BGSAVE", "BGSAVE SCHEDULE"])
@@ -69,7 +69,9 @@ def test_help_names_every_subcommand(container: str) -> None:
     names = {line.split()[0] for line in lines[1::2]}
     assert "HELP" in names
     assert all(line.startswith("    ") for line in lines[2::2])
-    for command in node.machine.gate.commands[container.encode()].subcommands.values():
+    for command in node.machine.gate.commands_by_original_name[
+        container.encode()
+    ].subcommands.values():
         assert command.spec.name in names
 
 

@@ -148,7 +148,7 @@ _DEBUG_PROTOCOL_TYPES = (
 
 def encode_raw_reply(reply: Reply) -> bytes:
     """Encode a parsed reply back into its RESP bytes."""
-    kind, value = reply.kind, reply.value
+    kind, value = reply.type_byte, reply.value
     if isinstance(value, tuple):
         count = len(value) // 2 if kind in b"%|" else len(value)
         head = kind + b"%d\r\n" % count
@@ -181,7 +181,7 @@ def test_server_command_replies_match_real_redis_byte_for_byte(redis: RawClient)
     differing = {}
     for line in DETERMINISTIC_REQUESTS:
         args = split_request(line)
-        expected, actual = encode_raw_reply(redis.call(*args)), node.receive(args)
+        expected, actual = encode_raw_reply(redis.call(*args)), node.send_undecoded(args)
         if expected != actual:
             differing[line] = (expected, actual)
     assert not differing
@@ -194,11 +194,11 @@ def test_debug_protocol_replies_match_real_redis(
 ) -> None:
     node = MemoryNode(enable_debug_command="yes")
     redis.call("HELLO", protocol)
-    node.receive(["HELLO", protocol])
+    node.send_undecoded(["HELLO", protocol])
     expected = encode_raw_reply(redis.call("DEBUG", "PROTOCOL", kind))
     if expected.startswith(b"|") or (kind == "push" and protocol == 3):
         expected += encode_raw_reply(redis.read())
-    assert node.receive(["DEBUG", "PROTOCOL", kind]) == expected
+    assert node.send_undecoded(["DEBUG", "PROTOCOL", kind]) == expected
     redis.call("HELLO", 2)
 
 
@@ -234,9 +234,9 @@ def test_debug_digest_matches_real_redis_for_same_data(redis: RawClient) -> None
             redis.call(*args)
             node.call(*args)
         request = ("DEBUG", "DIGEST-VALUE", *sorted(keys), "missing")
-        assert node.receive(request) == encode_raw_reply(redis.call(*request))
+        assert node.send_undecoded(request) == encode_raw_reply(redis.call(*request))
         request = ("DEBUG", "DIGEST")
-        assert node.receive(request) == encode_raw_reply(redis.call(*request))
+        assert node.send_undecoded(request) == encode_raw_reply(redis.call(*request))
     redis.call("SELECT", 0)
 
 
@@ -307,7 +307,7 @@ def test_disabled_debug_returns_same_error_as_real_redis() -> None:
     with REDIS_8_8.start("--enable-debug-command", "no") as server, client_of(server) as client:
         node = MemoryNode()
         for args in (("DEBUG", "DIGEST"), ("DEBUG", "nope")):
-            assert node.receive(args) == encode_raw_reply(client.call(*args))
+            assert node.send_undecoded(args) == encode_raw_reply(client.call(*args))
 
 
 #: Requests with and without secrets, for comparing how the slow log redacts them.

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from clustrio.node.core.types.members import REPEATED_PICKS_MAX
+from clustrio.node.core.types.members import RANDOM_PICKS_WITH_REPEATS_MAX
 
 from ...support.memory_node import DecodedReply, Failure, MemoryNode
 
@@ -87,7 +87,7 @@ def test_srandmember_returns_requested_number_of_members(size: int) -> None:
 
 
 def test_srandmember_rejects_huge_negative_count(node: MemoryNode) -> None:
-    too_many = REPEATED_PICKS_MAX + 1
+    too_many = RANDOM_PICKS_WITH_REPEATS_MAX + 1
     assert node.call("SRANDMEMBER", "missing", -too_many) == []
     assert node.call("SRANDMEMBER", "abc", -too_many) == Failure("ERR value is out of range")
 

@@ -93,7 +93,7 @@ def test_slowlog_truncates_long_arguments_and_argument_lists() -> None:
 def test_slowlog_redacts_credentials(request_: str, shown: str) -> None:
     node = MemoryNode()
     args = [arg.encode() for arg in request_.split()]
-    log = node.machine.parts[RequestStats].slow
+    log = node.machine.parts[RequestStats].slow_log
     log.record(START_MS, 1, args, node.session)
     (entry,) = log.newest(1)
     assert b" ".join(entry.args).decode() == shown

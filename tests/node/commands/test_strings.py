@@ -57,8 +57,8 @@ def test_increx_honors_bounds_and_ttl_options(node: MemoryNode) -> None:
 
 def test_increx_byfloat_replies_with_doubles_in_resp3(node: MemoryNode) -> None:
     node.call("HELLO", 3)
-    assert node.receive(["INCREX", "k", "BYFLOAT", "0.1"]) == b"*2\r\n,0.1\r\n,0.1\r\n"
-    assert node.receive(["INCREX", "n"]) == b"*2\r\n:1\r\n:1\r\n"
+    assert node.send_undecoded(["INCREX", "k", "BYFLOAT", "0.1"]) == b"*2\r\n,0.1\r\n,0.1\r\n"
+    assert node.send_undecoded(["INCREX", "n"]) == b"*2\r\n:1\r\n:1\r\n"
 
 
 @pytest.mark.parametrize(
@@ -100,8 +100,8 @@ def test_string_is_stored_as_bytes_until_modified_in_place(node: MemoryNode) -> 
 
 def test_string_commands_use_resp3_nulls_and_maps(node: MemoryNode) -> None:
     node.session.use_protocol(3)
-    assert node.receive(("GET", "k")) == b"_\r\n"
-    assert node.receive(("MGET", "k")) == b"*1\r\n_\r\n"
+    assert node.send_undecoded(("GET", "k")) == b"_\r\n"
+    assert node.send_undecoded(("MGET", "k")) == b"*1\r\n_\r\n"
     node.call("SET", "k", "ab")
     assert node.call("LCS", "k", "k", "IDX") == {b"matches": [[[0, 1], [0, 1]]], b"len": 2}
 
@@ -174,6 +174,6 @@ def test_resp_integer_as_argument_is_protocol_error_and_closes_connection(node: 
     node.set_effect_recording(False)
     request = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n"
     odd = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n:1\r\n"
-    replies = node.machine.receive(node.session, request * 7 + odd)
+    replies = node.machine.process_input(node.session, request * 7 + odd)
     assert replies == b"+OK\r\n" * 7 + b"-ERR Protocol error: expected '$', got ':'\r\n"
-    assert node.session.close_after_reply
+    assert node.session.closes_after_reply

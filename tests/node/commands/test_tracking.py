@@ -184,7 +184,7 @@ def test_key_read_by_blocked_xread_is_tracked(node: MemoryNode) -> None:
 
 
 def is_observed(node: MemoryNode) -> bool:
-    return node.machine.keyspace.effects.observed
+    return node.machine.keyspace.effects.has_consumers
 
 
 def test_effect_recording_stops_when_last_tracking_client_leaves() -> None:
@@ -199,7 +199,7 @@ def test_effect_recording_stops_when_last_tracking_client_leaves() -> None:
     three = tracking_client(node, "BCAST")
     node.machine.clients.disconnect(three.session)
     assert not is_observed(node)
-    assert not node.machine.parts[ClientTracking].prefixes
+    assert not node.machine.parts[ClientTracking].sessions_by_prefix
 
 
 @pytest.mark.parametrize(
@@ -237,11 +237,11 @@ def test_maxmemory_clients_evicts_largest_evictable_client_first(node: MemoryNod
     no_evict_client.call("CLIENT", "NO-EVICT", "ON")
     no_evict_client.session.output_bytes = 9_000_000
     node.tick()
-    assert not any(each.session.close_now for each in (large, small, no_evict_client))
+    assert not any(each.session.is_closing_now for each in (large, small, no_evict_client))
     node.call("CONFIG", "SET", "maxmemory-clients", "2mb")
     node.tick()
-    assert large.session.close_now
-    assert not any(each.session.close_now for each in (small, no_evict_client, node))
+    assert large.session.is_closing_now
+    assert not any(each.session.is_closing_now for each in (small, no_evict_client, node))
     assert b"evicted_clients:1" in node.call("INFO", "stats")
 
 
@@ -255,8 +255,8 @@ def test_maxmemory_clients_accepts_percentage_of_maxmemory(node: MemoryNode) -> 
     assert b"evicted_clients:0" in node.call("INFO", "stats")
     node.call("CONFIG", "SET", "maxmemory", "40mb")
     node.tick()
-    assert large.session.close_now
-    assert not small.session.close_now
+    assert large.session.is_closing_now
+    assert not small.session.is_closing_now
 
 
 def test_maxmemory_clients_counts_commands_queued_in_multi(node: MemoryNode) -> None:
@@ -264,5 +264,5 @@ def test_maxmemory_clients_counts_commands_queued_in_multi(node: MemoryNode) -> 
     client.send(("MULTI",), *[("SET", "k", b"x" * 100_000)] * 20)
     node.call("CONFIG", "SET", "maxmemory-clients", "1mb")
     node.tick()
-    assert client.session.close_now
-    assert not node.session.close_now
+    assert client.session.is_closing_now
+    assert not node.session.is_closing_now

@@ -265,7 +265,7 @@ def move_slot_with_setslot(pair: MigrationPair) -> None:
 
 
 def migrate_slot_atomically(pair: MigrationPair) -> None:
-    pair.begin(0, 0)
+    pair.start_offset(0, 0)
     pair.send_all_chunks()
     pair.hand_over()
 
@@ -310,5 +310,5 @@ def test_exec_after_watch_returns_moved_if_slot_was_migrated() -> None:
 def test_exec_fails_after_delslots_of_watched_keys_slot() -> None:
     pair = MigrationPair()
     client = watching_client(pair.a, TAGS[0])
-    pair.a.cluster.command(ask.DelSlots((0,)))
+    pair.a.cluster.run_command(ask.DelSlots((0,)))
     assert exec_ping_transaction(client) is None

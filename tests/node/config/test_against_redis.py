@@ -392,7 +392,7 @@ def test_startup_config_errors_match_real_redis(tmp_path: Path, arguments: list[
     files = DiskFiles(tmp_path)
     file_text = files.read(line.config_path) if line.config_path is not None else ""
     with pytest.raises(ConfigFileError) as caught:
-        Config(files).load(join_config_sources(file_text, "", line.options))
+        Config(files).load(join_config_sources(file_text, "", line.directive_lines))
     assert CLUSTRIO_ONLY_VALUES_PATTERN.sub("", caught.value.fatal_message()) == theirs
 
 
@@ -452,7 +452,7 @@ def test_config_rewrite_output_matches_real_redis(old_text: str) -> None:
         path = directory / "redis.conf"
         config = Config(DiskFiles(directory))
         options = ["--port", "0", "--unixsocket", f"{directory}/socket", "--dir", str(directory)]
-        config.load(join_config_sources(old_text, "", parse_command_line(options).options))
+        config.load(join_config_sources(old_text, "", parse_command_line(options).directive_lines))
         ours = old_text
         for change in [(), *REWRITE_CHANGES]:
             if change:

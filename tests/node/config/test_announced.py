@@ -51,7 +51,7 @@ class RoundTripBus(SilentBus):
         super().__init__()
         self.sent_count = 0
 
-    def save(self, stored: StoredCluster, must_sync: bool) -> None:
+    def save_nodes_conf(self, stored: StoredCluster, must_sync: bool) -> None:
         for style in AuxFieldStyle:
             assert decode_nodes_conf(encode_nodes_conf(stored, style)).myself.ip == stored.myself.ip
 
@@ -72,14 +72,14 @@ def test_accepted_cluster_settings_round_trip_through_nodes_conf_and_bus(
     ]
     node = MemoryNode(cluster_enabled="yes")
     bus = RoundTripBus()
-    cluster = node.machine.join(bus, None)
+    cluster = node.machine.enable_cluster_mode(bus, None)
     accepted = 0
     for text in texts:
         reply = node.call("CONFIG", "SET", name, text.encode("utf-8", "surrogateescape"))
         assert reply == "OK" or isinstance(reply, Failure)
         accepted += reply == "OK"
-        cluster.step(LinkAccepted(-accepted - 1, "10.0.0.2", "10.0.0.1"))
-        cluster.step(MessageReceived(-accepted - 1, Ping(UNKNOWN_NODE_HEADER)))
+        cluster.process_bus_input(LinkAccepted(-accepted - 1, "10.0.0.2", "10.0.0.1"))
+        cluster.process_bus_input(MessageReceived(-accepted - 1, Ping(UNKNOWN_NODE_HEADER)))
     assert accepted
     assert bus.sent_count >= accepted
 

@@ -32,10 +32,10 @@ ALL_DIRECTIVES = AllDirectives.directives()
 def test_directive_declaration_is_consistent_and_default_round_trips(
     directive: AnyDirective,
 ) -> None:
-    assert directive.attribute == directive.name.replace("-", "_")
+    assert directive.attribute_name == directive.name.replace("-", "_")
     assert directive.doc.endswith((".", ".)")) == directive.is_supported
-    text = directive.kind.text(directive.default)
-    args = text.split(" ") if directive.kind.takes_multiple_args else [text]
+    text = directive.value_kind.format_for_get(directive.default)
+    args = text.split(" ") if directive.value_kind.takes_multiple_args else [text]
     if directive.name != "replicaof":
         assert directive.parse(args, directive.default) == directive.default
 
@@ -98,7 +98,7 @@ def config_attributes_read_by_server() -> set[str]:
 def test_directive_is_marked_supported_if_and_only_if_server_reads_it() -> None:
     read = config_attributes_read_by_server()
     assert [
-        each.name for each in ALL_DIRECTIVES if each.is_supported != (each.attribute in read)
+        each.name for each in ALL_DIRECTIVES if each.is_supported != (each.attribute_name in read)
     ] == []
 
 

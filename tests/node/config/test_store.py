@@ -70,13 +70,17 @@ def test_loaded_config_values_have_parsed_types() -> None:
     assert assert_type(config.shutdown_on_sigint, frozenset[str]) == {"save", "now"}
     assert config.notify_keyspace_events == set("KEg$lshzxetda")
     assert assert_type(config.maxmemory_clients, MemoryOrPercent) == MemoryOrPercent(5, True)
-    assert config.maxmemory_clients.to_bytes_of_total(200) == 10
+    assert config.maxmemory_clients.resolve_to_bytes(200) == 10
     assert assert_type(config.replicaof, HostAndPort | None) == HostAndPort("10.0.0.1", 6379)
     assert assert_type(config.appendonly, bool) is True
     assert assert_type(config.logfile, str) == "a b"
-    assert config.output_limit("pubsub") == OutputLimit(1 << 20, 2 << 20, 3)
-    assert config.output_limit("replica") == OutputLimit(256 << 20, 64 << 20, 60)
-    assert config.output_limit("master") == config.output_limit("normal") == OutputLimit(0, 0, 0)
+    assert config.output_buffer_limit("pubsub") == OutputLimit(1 << 20, 2 << 20, 3)
+    assert config.output_buffer_limit("replica") == OutputLimit(256 << 20, 64 << 20, 60)
+    assert (
+        config.output_buffer_limit("master")
+        == config.output_buffer_limit("normal")
+        == OutputLimit(0, 0, 0)
+    )
 
 
 def test_config_instances_do_not_share_values() -> None:
@@ -94,7 +98,7 @@ def test_config_attributes_are_read_only() -> None:
 
 def test_config_put_sets_value_visible_under_name_and_alias() -> None:
     config = Config()
-    config.put(Config.replicaof, HostAndPort("10.0.0.1", 7000))
+    config.set_without_hooks(Config.replicaof, HostAndPort("10.0.0.1", 7000))
     assert config.get(["replicaof", "SLAVEOF"]) == [
         ("replicaof", "10.0.0.1 7000"),
         ("SLAVEOF", "10.0.0.1 7000"),
@@ -301,7 +305,7 @@ def test_cluster_mode_rejects_replicaof_and_omits_it_from_rewrite() -> None:
         load_config("replicaof a 1\ncluster-enabled yes")
     assert caught.value.line_number is None
     config = load_config("cluster-enabled yes")
-    config.put(Config.replicaof, HostAndPort("a", 1))
+    config.set_without_hooks(Config.replicaof, HostAndPort("a", 1))
     assert "replicaof" not in config.rewrite("")
 
 

@@ -77,24 +77,32 @@ COMMAND_LINES = [
     (["a.conf", "-"], CommandLine(config_path="a.conf", reads_standard_input=True)),
     (
         ["a.conf", "-", "--port", "1"],
-        CommandLine(config_path="a.conf", options='"-" \nport "1" '),
+        CommandLine(config_path="a.conf", directive_lines='"-" \nport "1" '),
     ),
     (
         ["-", "--port", "1"],
-        CommandLine(reads_standard_input=True, options='port "1" '),
+        CommandLine(reads_standard_input=True, directive_lines='port "1" '),
     ),
-    (["--port", "1"], CommandLine(options='port "1" ')),
-    (["--port 1"], CommandLine(options="port 1 ")),
+    (["--port", "1"], CommandLine(directive_lines='port "1" ')),
+    (["--port 1"], CommandLine(directive_lines="port 1 ")),
     (
         ["a.conf", "--port", "1", "--bind", "127.0.0.1 ::1", "--hz", "2"],
-        CommandLine(config_path="a.conf", options='port "1" \nbind "127.0.0.1 ::1" \nhz "2" '),
+        CommandLine(
+            config_path="a.conf", directive_lines='port "1" \nbind "127.0.0.1 ::1" \nhz "2" '
+        ),
     ),
-    (["--bind", "a", "b", "--hz", "2"], CommandLine(options='bind "a" "b" \nhz "2" ')),
-    (["--masterauth", "--x", "--hz", "2"], CommandLine(options='masterauth "--x" \nhz "2" ')),
-    (["--save"], CommandLine(options='save ""')),
-    (["--save", ""], CommandLine(options='save "" ')),
-    (["--SAVE", "--hz", "2"], CommandLine(options='SAVE ""\nhz "2" ')),
-    (["--save", "1", "2", "--save", "3", "4"], CommandLine(options='save "1" "2" \nsave "3" "4" ')),
+    (["--bind", "a", "b", "--hz", "2"], CommandLine(directive_lines='bind "a" "b" \nhz "2" ')),
+    (
+        ["--masterauth", "--x", "--hz", "2"],
+        CommandLine(directive_lines='masterauth "--x" \nhz "2" '),
+    ),
+    (["--save"], CommandLine(directive_lines='save ""')),
+    (["--save", ""], CommandLine(directive_lines='save "" ')),
+    (["--SAVE", "--hz", "2"], CommandLine(directive_lines='SAVE ""\nhz "2" ')),
+    (
+        ["--save", "1", "2", "--save", "3", "4"],
+        CommandLine(directive_lines='save "1" "2" \nsave "3" "4" '),
+    ),
 ]
 
 

@@ -57,14 +57,14 @@ def test_ttl_starts_from_current_time_after_other_clients_slow_request(node: Mem
 
 
 def test_clock_advances_during_long_pipeline_of_fast_commands(node: MemoryNode) -> None:
-    node.session.turn_bytes = 1 << 30
+    node.session.reply_bytes_per_turn_max = 1 << 30
     node.call("SET", "k", "v", "EX", 10**6)
-    replies = node.receive(*[("PTTL", "k")] * 30_000).split()
+    replies = node.send_undecoded(*[("PTTL", "k")] * 30_000).split()
     assert int(replies[0][1:]) > int(replies[-1][1:])
 
 
 def test_a_blocking_command_never_times_out_early(node: MemoryNode) -> None:
-    node.receive(("BLPOP", "queue", 1))
+    node.send_undecoded(("BLPOP", "queue", 1))
     wait = node.session.wait
     assert wait is not None
     assert wait.deadline_ms is not None
@@ -93,7 +93,7 @@ def test_clock_stays_frozen_in_busy_script_while_other_clients_are_served(node: 
             node.machine.timer()  # Each read takes a microsecond.
 
     node.process.serve_other_clients = serve_others
-    node.machine.parts[RunningScript].run_time_listeners.append(let_time_pass)
+    node.machine.parts[RunningScript].elapsed_time_callbacks.append(let_time_pass)
     node.call("CONFIG", "SET", "busy-reply-threshold", 1)
     script = "redis.call(unpack(ARGV)) for i = 1, 5e6 do end return redis.call('GET', 'k')"
     assert node.call("EVAL", script, 0, *_SET_1MS_TTL_REQUEST) == b"v"

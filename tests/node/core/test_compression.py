@@ -110,7 +110,7 @@ def test_nothing_is_compressed_while_memory_is_plentiful(core_module: Any) -> No
 @pytest.mark.parametrize("tag", [b"", b"{one slot}"])
 def test_compression_round_changes_only_memory_usage(core_module: Any, tag: bytes) -> None:
     store = new_store(core_module)
-    store.set_access_metric(core.LAST_ACCESS)
+    store.set_access_metric(core.TRACK_LAST_ACCESS)
     store.codec.compress_above_bytes = _UNLIMITED_BYTES
     values = fill_with_samples(store, 200, tag)
     store.clock.now_ms += 7000
@@ -128,7 +128,7 @@ def test_compression_round_changes_only_memory_usage(core_module: Any, tag: byte
 
 def test_reads_store_hot_keys_decompressed_but_rarely_cold_keys(core_module: Any) -> None:
     store = new_store(core_module)
-    store.codec.thaw_below_bytes = _UNLIMITED_BYTES
+    store.codec.decompress_below_bytes = _UNLIMITED_BYTES
     values = fill_with_samples(store, 800)
     assert all(store.get(key) == value for key, value in values.items())
     assert 20 < store.codec.thaws < 80
@@ -141,7 +141,7 @@ def test_reads_store_hot_keys_decompressed_but_rarely_cold_keys(core_module: Any
 
 def test_frequently_overwritten_key_is_stored_uncompressed(core_module: Any) -> None:
     store = new_store(core_module)
-    store.codec.thaw_below_bytes = _UNLIMITED_BYTES
+    store.codec.decompress_below_bytes = _UNLIMITED_BYTES
     for number in range(1000):
         store.set(b"k", sample_text(number))
     assert store.codec.compressions < 200
@@ -155,7 +155,7 @@ def test_hot_key_stays_compressed_without_free_memory_or_with_no_touch(
     store = new_store(core_module)
     store.set(b"k", sample_text(1))
     store.is_no_touch = reason == "no-touch"
-    store.codec.thaw_below_bytes = _UNLIMITED_BYTES if store.is_no_touch else store.used_bytes
+    store.codec.decompress_below_bytes = _UNLIMITED_BYTES if store.is_no_touch else store.used_bytes
     for _ in range(300):
         store.get(b"k")
     assert store.saved_bytes(b"k") > 0
@@ -264,7 +264,7 @@ _SETUP_REQUESTS_BY_TYPE: dict[str, list[list[Any]]] = {
 def compressing_node() -> tuple[MemoryNode, Any]:
     """Return a node that compresses new values and doesn't thaw them, and its first database."""
     node, codec = node_without_effect_recording(), core.Codec(perf_counter_ns)
-    assert codec.adopt(sample_dictionary())
+    assert codec.set_dictionary(sample_dictionary())
     node.machine.keyspace.use_codec(codec)
     return node, node.machine.keyspace.database(0)
 
@@ -326,7 +326,7 @@ def test_modified_hash_stays_compressed_only_while_memory_is_tight() -> None:
     store_compressed(node, database, "hash")
     assert node.call("HDEL", "k", _SAMPLE_STRINGS[0]) == 1
     assert database.saved_bytes(b"k") > 0
-    database.codec.thaw_below_bytes = _UNLIMITED_BYTES
+    database.codec.decompress_below_bytes = _UNLIMITED_BYTES
     assert node.call("HDEL", "k", _SAMPLE_STRINGS[2]) == 1
     assert database.saved_bytes(b"k") == 0
 

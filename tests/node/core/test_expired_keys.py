@@ -86,8 +86,8 @@ def _command_specs_with_keys() -> list[CommandSpec]:
     return [
         spec
         for spec in sorted(walk_specs(declared_commands()), key=lambda spec: spec.full_name)
-        if spec.keys
-        and Trait.SHARD_CHANNELS not in spec.traits
+        if spec.key_specs
+        and Trait.KEYS_ONLY_FOR_ROUTING not in spec.traits
         and spec.full_name not in _SKIPPED_COMMANDS
     ]
 
@@ -129,9 +129,11 @@ class RecordingPrimary(MemoryNode):
         super().__init__()
         self.set_effect_recording(False)
         self.stream: list[Command] = []
-        self.interest = ConsumerInterest(events=consumer == "events", misses=consumer == "events")
+        self.interest = ConsumerInterest(
+            wants_events=consumer == "events", wants_opt_in_events=consumer == "events"
+        )
         if consumer == "replica":
-            self.interest = ConsumerInterest(events=False, on_encoded_commands=self._on_run)
+            self.interest = ConsumerInterest(wants_events=False, on_encoded_commands=self._on_run)
         if consumer != "none":
             self.machine.keyspace.effects.add_consumer(self)
 
@@ -146,13 +148,13 @@ class RecordingPrimary(MemoryNode):
         # FLUSHALL would take longer than all the rest.
         requests: list[list[str]] = []
         for database in reversed(self.machine.keyspace.existing_databases()):
-            if database.index == 0 or any(map(database.holds, _KEYS)):
+            if database.index == 0 or any(map(database.contains_even_if_expired, _KEYS)):
                 requests += (["SELECT", str(database.index)], ["DEL", *map(bytes.decode, _KEYS)])
         for key, kind in types.items():
             requests += map(str.split, _SETUP_REQUESTS[kind].replace("@", key.decode()).split("|"))
         requests += (["PEXPIRE", key.decode(), str(each)] for key, each in ttls_ms.items())
         self.clock.now_ms = START_MS
-        assert b"\n-" not in self.receive(*requests)
+        assert b"\n-" not in self.send_undecoded(*requests)
         self.advance(10)
         self.stream.clear()
 
@@ -163,7 +165,7 @@ class RecordingPrimary(MemoryNode):
         self.machine.rng.seed(1)  # type: ignore[attr-defined]
         client = self.connect()
         replies = client.send(*requests)
-        self.machine.disconnect(client.session)
+        self.machine.disconnect_client(client.session)
         return replies
 
     def data(self) -> object:
@@ -173,7 +175,7 @@ class RecordingPrimary(MemoryNode):
             (database.index, key): key_digest(database, key)
             for database in self.machine.keyspace.existing_databases()
             for key in _KEYS
-            if database.holds(key)
+            if database.contains_even_if_expired(key)
         }
         return expire_times_ms, digests
 
@@ -199,7 +201,9 @@ class ExpiredVersusDeletedCheck:
         )
         self._expired.reset_keys(types, dict.fromkeys(expired_keys, 5))
         self._deleted.reset_keys(types, dict.fromkeys(expired_keys, 0))
-        assert all(map(self._expired.machine.keyspace.database(0).holds, expired_keys))
+        assert all(
+            map(self._expired.machine.keyspace.database(0).contains_even_if_expired, expired_keys)
+        )
         replies, data = self._result_without_keys = (
             self._deleted.run(requests),
             self._deleted.data(),
@@ -239,7 +243,7 @@ def _draw_case(
 def _check_command(
     spec: CommandSpec, nodes: dict[bool, list[ExpiredVersusDeletedCheck]], random: Random
 ) -> None:
-    arguments, find = parse_arguments(spec.args), _arg_generator_lookup(spec)
+    arguments, find = parse_arguments(spec.args_syntax), _arg_generator_lookup(spec)
     name, tokens = spec.full_name.encode().split(b"|"), _option_tokens(arguments)
     is_noticed = spec.full_name in _COMMANDS_IGNORING_EXISTING_KEY
 

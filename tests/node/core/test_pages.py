@@ -63,14 +63,14 @@ def test_defrag_after_every_command_does_not_change_replies_or_data(seed: int, k
     defragmented, reference = node_without_effect_recording(), node_without_effect_recording()
     database = defragmented.machine.keyspace.database(0)
     lines = [line.split() for line in _REQUEST_TEMPLATES[kind].split("|")]
-    before = page_stats().moved
+    before = page_stats().moved_bytes
     for _ in range(700):
         args = [_random_arg(each, rng) for each in rng.choice(lines)]
         assert defragmented.call(*args) == reference.call(*args), args
         # Some passes are interrupted by the next command.
         database.defrag_some(rng.choice((1, 200, 1 << 40)), True)
     is_compressed = database.codec is not None
-    assert page_stats().moved > before + _MB // (32 if is_compressed else 8)
+    assert page_stats().moved_bytes > before + _MB // (32 if is_compressed else 8)
     assert data_digest(defragmented.machine.keyspace) == data_digest(reference.machine.keyspace)
 
 
@@ -87,19 +87,22 @@ def test_a_defrag_pass_reaches_every_chunk(work: int) -> None:
     filled = page_stats()
     while database.defrag_some(work, True):
         pass
-    moved_bytes = page_stats().moved - filled.moved
+    moved_bytes = page_stats().moved_bytes - filled.moved_bytes
     node.call("FLUSHALL")
     _run_background_work(node)
-    assert _IS_SANITIZED or moved_bytes >= filled.live - page_stats().live > _MB // 2
-    assert _IS_SANITIZED or page_stats().live < before.live + 20_000
+    assert _IS_SANITIZED or moved_bytes >= filled.live_bytes - page_stats().live_bytes > _MB // 2
+    assert _IS_SANITIZED or page_stats().live_bytes < before.live_bytes + 20_000
 
 
 @pytest.mark.parametrize("name", ["ListValue", "HashValue", "SetValue", "ZSetValue", "StreamValue"])
 def test_collection_objects_are_slab_allocated_and_counted_in_used_bytes(name: str) -> None:
     gc.collect()
-    before = page_stats().live
+    before = page_stats().live_bytes
     values = [getattr(core, name)() for _ in range(1000)]
-    assert _IS_SANITIZED or 0 <= values[0].used_bytes - (page_stats().live - before) // 1000 <= 32
+    assert (
+        _IS_SANITIZED
+        or 0 <= values[0].used_bytes - (page_stats().live_bytes - before) // 1000 <= 32
+    )
 
 
 def test_defrag_does_not_disturb_stream_being_iterated() -> None:
@@ -107,7 +110,7 @@ def test_defrag_does_not_disturb_stream_being_iterated() -> None:
     for number in range(1, 4):
         node.call("XADD", "stream", number, "field", "value")
     database = node.machine.keyspace.database(0)
-    stream = database.stored(b"stream")
+    stream = database.get_even_if_expired(b"stream")
     assert stream is not None
     stream.seek(0, 1 << 100)
     assert stream.step()
@@ -123,11 +126,11 @@ def test_defrag_preserves_eviction_candidates() -> None:
             node.call("SET", number, "x")
             node.advance(1000)
         database = node.machine.keyspace.database(0)
-        victims.append([database.victim(core.BY_ACCESS, False, 10)])
+        victims.append([database.pick_eviction_victim(core.EVICT_BY_ACCESS, False, 10)])
         for _ in range(20):
             if moves:
                 database.defrag_some(1 << 40, True)
-            victims[-1].append(database.victim(core.BY_ACCESS, False, 10))
+            victims[-1].append(database.pick_eviction_victim(core.EVICT_BY_ACCESS, False, 10))
     assert victims[0] == victims[1]
 
 
@@ -139,13 +142,16 @@ def test_defrag_empties_sparse_pages_and_returns_them_to_os() -> None:
     for start in range(0, 4000, 20):
         for node in nodes:
             node.send(*(("SET", number, f"{number:1000}") for number in range(start, start + 20)))
-    assert _IS_SANITIZED or page_stats().held > before.held + 6 * _MB
+    assert _IS_SANITIZED or page_stats().used_page_bytes > before.used_page_bytes + 6 * _MB
     for node in nodes:
         node.call("DEL", *(number for number in range(4000) if number % 10))
     for node in 2 * nodes:
         _run_background_work(node)
     after = page_stats()
-    assert _IS_SANITIZED or after.held + after.spare < before.held + 3 * _MB
+    assert (
+        _IS_SANITIZED
+        or after.used_page_bytes + after.empty_page_bytes < before.used_page_bytes + 3 * _MB
+    )
     for node in nodes:
         kept = range(0, 4000, 10)
         assert node.call("MGET", *kept) == [b"%1000d" % number for number in kept]
@@ -161,7 +167,10 @@ def test_full_cache_compacts_pages_before_evicting() -> None:
         for start in range(0, 36 * _MB // size, 20):
             node.send(*(("SET", f"{size}:{start + more}", bytes(size)) for more in range(20)))
             use = page_stats()
-            assert _IS_SANITIZED or use.held + use.spare - before.held < 36 * _MB
+            assert (
+                _IS_SANITIZED
+                or use.used_page_bytes + use.empty_page_bytes - before.used_page_bytes < 36 * _MB
+            )
     assert node.machine.keyspace.budget.used_bytes > 30 * _MB
 
 

@@ -9,7 +9,13 @@ from typing import Any
 import pytest
 
 from clustrio.node import core
-from clustrio.node.core import FREQUENCY, IDLE_TIME_ONLY, LAST_ACCESS, LAST_CHANGE, plain
+from clustrio.node.core import (
+    TRACK_FREQUENCY,
+    TRACK_IDLE_TIME_ONLY,
+    TRACK_LAST_ACCESS,
+    TRACK_LAST_CHANGE,
+    plain,
+)
 from clustrio.node.data.keyspace import Keyspace
 from clustrio.node.formats.rdb import (
     CorruptSnapshotError,
@@ -17,8 +23,8 @@ from clustrio.node.formats.rdb import (
     RdbMetadata,
     ReadOptions,
     SnapshotReader,
+    encode_snapshot_chunks,
     listpack,
-    write_snapshot,
 )
 from clustrio.node.formats.rdb.errors import CorruptDataError
 from clustrio.node.values.listpack import build_listpack, elements_as_bytes, encode_element
@@ -36,7 +42,7 @@ class SlowPathSink(KeyspaceSink):
 def load_snapshot(
     sink_class: type[KeyspaceSink],
     data: bytes,
-    access_metric: int = IDLE_TIME_ONLY,
+    access_metric: int = TRACK_IDLE_TIME_ONLY,
     chunk_bytes: int = 999,
 ) -> Any:
     """Load a snapshot, and return the resulting data or the error message."""
@@ -69,15 +75,19 @@ def random_keyspace(random: Random, access_metric: int) -> Keyspace:
     database.set_access_metric(access_metric)
     for _ in range(random.choice((1, 10, 200))):
         key = random_byte_string(random, 300) + random.choice((b"", b"{same}"))
-        database.replace(key, random_byte_string(random, random.choice((80, 5000, 20_000))))
+        database.set_without_event(
+            key, random_byte_string(random, random.choice((80, 5000, 20_000)))
+        )
         if random.randrange(3) == 0:
             database.set_expiry(key, random.choice((4999, 5000, 5001, 2**42)))
-        if access_metric != IDLE_TIME_ONLY:
+        if access_metric != TRACK_IDLE_TIME_ONLY:
             database.set_access_stats(key, random.randrange(100_000), random.randrange(256))
     return keyspace
 
 
-@pytest.mark.parametrize("access_metric", [IDLE_TIME_ONLY, LAST_ACCESS, FREQUENCY, LAST_CHANGE])
+@pytest.mark.parametrize(
+    "access_metric", [TRACK_IDLE_TIME_ONLY, TRACK_LAST_ACCESS, TRACK_FREQUENCY, TRACK_LAST_CHANGE]
+)
 @pytest.mark.parametrize("compress", [False, True])
 def test_rdb_strings_round_trip_through_core_and_python_readers(
     seed: int, access_metric: int, compress: bool
@@ -85,7 +95,9 @@ def test_rdb_strings_round_trip_through_core_and_python_readers(
     for number in range(20):
         random = Random(f"{seed} {number} {access_metric}")
         keyspace = random_keyspace(random, access_metric)
-        data = b"".join(write_snapshot(keyspace, RdbMetadata(), compress=compress, piece_bytes=500))
+        data = b"".join(
+            encode_snapshot_chunks(keyspace, RdbMetadata(), compress=compress, piece_bytes=500)
+        )
         found = load_snapshot(
             KeyspaceSink, data, access_metric, random.choice((1, 7, 999, 1 << 20))
         )
@@ -96,7 +108,9 @@ def test_rdb_strings_round_trip_through_core_and_python_readers(
 
 def test_core_and_python_readers_handle_corrupt_rdb_identically(seed: int) -> None:
     random = Random(seed)
-    intact = b"".join(write_snapshot(random_keyspace(random, LAST_ACCESS), RdbMetadata()))
+    intact = b"".join(
+        encode_snapshot_chunks(random_keyspace(random, TRACK_LAST_ACCESS), RdbMetadata())
+    )
     for _ in range(500):
         data = bytearray(intact)
         data[random.randrange(9, len(data))] = random.choice((0, 1, 0x3F, 0xC3, 0xFC, 0xFF))
@@ -145,9 +159,9 @@ def test_lists_round_trip_through_listpack_nodes(seed: int) -> None:
         longest = random.choice((100, 8192))
         near = [b"x" * (longest + more) for more in (-8, -2, 0, 1)]
         texts = [random.choice((random_byte_string(random, 99), *near)) for _ in range(300)]
-        written = core.list_nodes(core.ListValue(texts), longest, 0, len(texts))
+        written = core.encode_quicklist_nodes(core.ListValue(texts), longest, 0, len(texts))
         assert written is not None
-        for nodes in (written[0], listpack.split_listpacks(texts, longest)):
+        for nodes in (written[0], listpack.pack_into_listpacks(texts, longest)):
             reloaded, found = core.ListValue(), []
             for is_plain, node in nodes:
                 if is_plain:

@@ -5,7 +5,11 @@ from pathlib import Path
 import pytest
 
 from clustrio.node import commands
-from clustrio.node.core.translation import TranslationError, translated, translated_classes
+from clustrio.node.core.translation import (
+    TranslationError,
+    translate_command_modules,
+    translate_shared_module,
+)
 
 _SHARED_MODULE_SOURCE = """
 LIMIT: Final = INTEGER_MAXIMUM - _SPARE
@@ -57,7 +61,7 @@ IN_CORE = {
 
 
 def test_cython_translation_includes_only_definitions_used_by_command() -> None:
-    lines = translated(
+    lines = translate_command_modules(
         {"counting": _COUNTING_MODULE_SOURCE, "shared": _SHARED_MODULE_SOURCE}
     ).splitlines()
     code = [line for line in lines if line and line[0] not in '"#@']
@@ -67,7 +71,7 @@ def test_cython_translation_includes_only_definitions_used_by_command() -> None:
 def test_cython_translation_rejects_name_unavailable_in_core() -> None:
     text = "from time import time\n@in_core\ndef now(call: Call) -> None: time()"
     with pytest.raises(TranslationError, match="clock: the core has no time"):
-        translated({"clock": text})
+        translate_command_modules({"clock": text})
 
 
 def test_all_in_core_commands_can_be_translated_to_cython() -> None:
@@ -75,14 +79,14 @@ def test_all_in_core_commands_can_be_translated_to_cython() -> None:
     paths = Path(commands.__file__).parent.glob("*.py")
     modules = {path.stem: path.read_text() for path in paths}
     marked = sum(text.count("\n@in_core\n") for text in modules.values())
-    assert translated(modules).count("<size_t>") == marked > 100
+    assert translate_command_modules(modules).count("<size_t>") == marked > 100
 
 
 _SAMPLE_CLASS_SOURCE = "class Door:\n    def open(self) -> None: pass\n"
 
 
 def test_cython_translation_turns_method_calls_into_c_calls() -> None:
-    assert "door.open_in_c()" in translated_classes(
+    assert "door.open_in_c()" in translate_shared_module(
         _SAMPLE_CLASS_SOURCE + "def enter(door): door.open()"
     )
 
@@ -98,4 +102,4 @@ def test_cython_translation_turns_method_calls_into_c_calls() -> None:
 )
 def test_cython_translation_rejects_attribute_clashing_with_method_name(clash: str) -> None:
     with pytest.raises(TranslationError, match="open is the name of a method"):
-        translated_classes(_SAMPLE_CLASS_SOURCE + clash)
+        translate_shared_module(_SAMPLE_CLASS_SOURCE + clash)

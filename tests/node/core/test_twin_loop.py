@@ -41,9 +41,9 @@ _PUBSUB_TEMPLATES = """
 
 def _send_and_collect_replies(client: MemoryClient, data: bytes) -> bytes:
     """Send the data, and return the replies of all the turns that it takes to process it."""
-    replies = client.machine.receive(client.session, data)
+    replies = client.machine.process_input(client.session, data)
     while client.session.has_runnable_requests:
-        replies += client.machine.proceed(client.session)
+        replies += client.machine.run_backlog(client.session)
     return replies
 
 
@@ -85,26 +85,26 @@ def test_compiled_loop_matches_pure_loop_on_random_requests(
         )
         cut = rng.randrange(len(data) + 1)
         for chunk in (data[:cut], data[cut:]):
-            if clients[0].session.close_after_reply:
+            if clients[0].session.closes_after_reply:
                 break  # Nobody would read this.
             replies = [_send_and_collect_replies(client, chunk) for client in clients]
             assert replies[0] == replies[1], chunk
             for database in nodes[0].machine.keyspace.existing_databases():
                 database.defrag_some(1 << 40, True)
-        if clients[0].session.close_after_reply:
+        if clients[0].session.closes_after_reply:
             clients = [node.connect() for node in nodes]
-        clients[0].session.turn_bytes = rng.choice((20, 400, 1 << 20))
+        clients[0].session.reply_bytes_per_turn_max = rng.choice((20, 400, 1 << 20))
         for node in nodes:
             node.advance(rng.randrange(40) if node is nodes[0] else 0)
             node.clock.now_ms = nodes[0].clock.now_ms
         if feeds:
-            assert b"".join(feeds[0].take()) == b"".join(feeds[1].take()), data
+            assert b"".join(feeds[0].drain()) == b"".join(feeds[1].drain()), data
         assert nodes[0].machine.keyspace.effects.dirty == nodes[1].machine.keyspace.effects.dirty
     assert data_digest(nodes[0].machine.keyspace) == data_digest(nodes[1].machine.keyspace)
     counts = [
         {
             each.full_name: each.statistics.calls
-            for command in node.machine.gate.commands.values()
+            for command in node.machine.gate.commands_by_original_name.values()
             for each in (command, *command.subcommands.values())
         }
         for node in nodes
@@ -151,7 +151,7 @@ def test_native_commands_do_not_call_python_handlers() -> None:
 
     for requests, replies in _NATIVE_REQUESTS_AND_REPLIES:
         for request in requests:
-            node.machine.gate.commands[request.split()[0].encode()].function = fail
+            node.machine.gate.commands_by_original_name[request.split()[0].encode()].function = fail
         assert [node.call(*request.split()) for request in requests] == replies
 
 
@@ -160,7 +160,7 @@ class ReplicationRecorder:
 
     def __init__(self) -> None:
         self.received = b""
-        self.interest = ConsumerInterest(events=False, on_encoded_commands=self.on_run)
+        self.interest = ConsumerInterest(wants_events=False, on_encoded_commands=self.on_run)
 
     def on_run(self, database: int, encoded: bytes) -> None:
         self.received += encoded
@@ -257,13 +257,13 @@ def test_set_calls_python_handler_only_for_watched_or_tracked_keys() -> None:
     assert watching.call("WATCH", "watched") == "OK"
     assert tracking.call("CLIENT", "TRACKING", "on") == "OK"
     assert tracking.call("GET", "cached") is None
-    run, called = node.machine.gate.commands[b"SET"].function, []
+    run, called = node.machine.gate.commands_by_original_name[b"SET"].function, []
 
     def record(session: object, args: list[bytes]) -> bytes:
         called.append(args[1])
         return run(session, args)
 
-    node.machine.gate.commands[b"SET"].function = record
+    node.machine.gate.commands_by_original_name[b"SET"].function = record
     for key in ("other", "watched", "cached", "another"):
         assert node.call("SET", key, 1) == "OK"
     assert called == [b"watched", b"cached"]
@@ -329,7 +329,7 @@ def test_slowlog_records_slow_command_in_compiled_loop() -> None:
             pass
         return b"*0\r\n"
 
-    node.machine.gate.commands[b"LCS"].function = spin
+    node.machine.gate.commands_by_original_name[b"LCS"].function = spin
     assert node.call("LCS", "a", "b") == []
     entry = node.call("SLOWLOG", "GET")[0]
     assert (entry[2] >= 2000, entry[3]) == (True, [b"LCS", b"a", b"b"])

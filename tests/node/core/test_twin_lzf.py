@@ -50,6 +50,6 @@ def test_lzf_expand_treats_corrupt_input_identically_in_both_cores(
         window = rng.randbytes(rng.choice((0, 1, 300, 8192)))
         for capacity in (0, 1, size - 1, size, size + 1, 1 << 32):
             result = compiled.lzf_expand(data, capacity, window)
-            assert result == plain.lzf_expand(data, capacity, window), (data, capacity, window)
+            assert result == plain.lzf_decompress(data, capacity, window), (data, capacity, window)
             accepted += result[1] == len(data)
     assert accepted

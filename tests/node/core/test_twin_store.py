@@ -43,7 +43,7 @@ class _CallbackRecorder:
 
     _on_change = _on_event
 
-    def _on_collection(self, key: bytes, value: object) -> None:
+    def _on_collection_stored(self, key: bytes, value: object) -> None:
         self.callbacks.append(("collection", key))
 
     def _measure_value(self, value: Any) -> int:

@@ -74,7 +74,7 @@ class StreamPair:
             when_ms, count = rng.randrange(100), rng.randrange(9)
             for each, group in zip(self.both, pair, strict=True):
                 each.create_consumer(group, name, 7)
-                owner = group.consumers[name] if count else group.released_owner
+                owner = group.consumers[name] if count else group.xnack_placeholder
                 each.assign_pending(group, entry_id, owner, when_ms, count)
             found = [0, 0]
         assert found[0] == found[1]
@@ -110,8 +110,8 @@ def _consumer_group_state(stream: Any) -> Any:
 def _idle_pending_ids(group: Any) -> list[StreamId]:
     group.seek_idle(50)
     found = []
-    while group.step_idle():
-        found.append(group.pending_id)
+    while group.next_idle():
+        found.append(group.current_pending_id)
     return found
 
 
@@ -120,7 +120,7 @@ def _pending_entries(group: Any, consumer: Any) -> list[Any]:
     group.seek(0, LARGEST_ID, consumer)
     while group.step():
         owner = group.owner.name
-        found.append((group.pending_id, owner, group.delivered_at_ms, group.delivery_count))
+        found.append((group.current_pending_id, owner, group.delivered_at_ms, group.delivery_count))
     return found
 
 
@@ -161,7 +161,7 @@ def test_compiled_stream_matches_pure_stream_on_random_operations(
                 each.seek(low, high, True)
             for _ in range(5):
                 if streams.call("step"):
-                    assert streams.both[0].entry_id == streams.both[1].entry_id
+                    assert streams.both[0].current_entry_id == streams.both[1].current_entry_id
             streams.call("has_entry", low)
         elif action < 82:
             streams.create_group(rng.choice([b"g", b"h"]), 0)

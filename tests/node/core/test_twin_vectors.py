@@ -22,7 +22,7 @@ def core(request: pytest.FixtureRequest) -> Any:
 
 
 def vector_of(rows: Any, numbers: list[Any], kind: str = "f") -> Any:
-    return rows.vector_of(struct.pack(f"<{len(numbers)}{kind}", *numbers), kind.encode())
+    return rows.parse_vector(struct.pack(f"<{len(numbers)}{kind}", *numbers), kind.encode())
 
 
 @pytest.mark.parametrize("kind", "dfeb")
@@ -70,7 +70,7 @@ def test_vector_element_types_decode_identically_in_both_cores(
     both, random = [each.Vectors(2, metric, is_wide=False) for each in cores], Random(seed)
     for _ in range(2000):
         data = random.randbytes(2 * struct.calcsize(kind.replace("E", "e")))
-        ours, theirs = (array("f", each.vector_of(data, kind.encode())[:8]) for each in both)
+        ours, theirs = (array("f", each.parse_vector(data, kind.encode())[:8]) for each in both)
         assert repr(ours) == repr(theirs)
 
 
@@ -87,7 +87,7 @@ def test_vectors_reject_wrong_sizes_and_tolerate_invalid_row_indexes(core: Any) 
     assert rows.nearest(query, bytes(4), 1, None, inf) == {}
     for data, kind in ((bytes(8), b"f"), (bytes(13), b"f"), (bytes(24), b"d"), (bytes(3), b"e")):
         with pytest.raises(ValueError, match=r"length|size"):
-            rows.vector_of(data, kind)
+            rows.parse_vector(data, kind)
     with pytest.raises(ValueError, match=r"length|size"):
         rows.add(1, bytes(4))
     with pytest.raises(ValueError, match=r"length|size"):

@@ -59,7 +59,7 @@ def test_once_per_turn_chore_runs_single_step_before_clients() -> None:
     once.wake()
     other = simulation.add("other", HIGH_BACKLOG)
     simulation.chores.run_due()
-    assert (once.steps, other.steps, once.is_awake) == (1, 1, True)
+    assert (once.step_count, other.step_count, once.is_awake) == (1, 1, True)
 
 
 def test_long_event_loop_passes_do_not_starve_backlogged_chore() -> None:
@@ -93,14 +93,14 @@ def test_chore_sleeps_until_woken_or_backlogged() -> None:
     chores, left = Chores(int), [0]
     chore = chores.add("one", lambda _: False, lambda: left[0], high_backlog=1)
     chores.on_tick()
-    assert not chores.awake
+    assert not chores.awake_chores
     chore.wake()
     chore.wake()
     chores.run_until(lambda: False)
-    assert (chore.steps, chores.awake) == (1, [])
+    assert (chore.step_count, chores.awake_chores) == (1, [])
     left[0] = 1
     chores.on_tick()
-    assert chores.awake == [chore]
+    assert chores.awake_chores == [chore]
 
 
 @pytest.mark.parametrize("continues", [False, True])
@@ -113,7 +113,7 @@ def test_chore_woken_during_its_step_stays_scheduled(continues: bool) -> None:
     chore = chores.add("one", step, int, high_backlog=1)
     chore.wake()
     chores.run_next()
-    assert chores.awake == [chore]
+    assert chores.awake_chores == [chore]
 
 
 def test_info_and_metrics_report_per_chore_stats() -> None:

@@ -16,7 +16,7 @@ from ...support.memory_node import MemoryNode, decode_replies, info, node_withou
 
 
 def set_keys(node: MemoryNode, numbers: range, *options: str | int, tag: str = "") -> None:
-    node.receive(*[("SET", f"{tag}{number}", "v", *options) for number in numbers])
+    node.send_undecoded(*[("SET", f"{tag}{number}", "v", *options) for number in numbers])
 
 
 def run_chore_step(node: MemoryNode, name: str) -> bool:
@@ -112,10 +112,12 @@ def test_expired_or_evicted_key_is_propagated_and_notified_once(
     node.machine.tick(lambda: True)
     while run_chore_step(node, "expiry") or run_chore_step(node, "eviction"):
         pass
-    assert node.machine.parts[NodeContext].garbage.pending == LAZYFREE_MIN_ELEMENTS * len(databases)
+    assert node.machine.parts[
+        NodeContext
+    ].lazy_free.pending_element_count == LAZYFREE_MIN_ELEMENTS * len(databases)
     keys = [b"large", *(b"%d" % number for number in range(300))]
     deleted, index = [], -1
-    for name, arg in decode_replies(b"".join(aof.take())):
+    for name, arg in decode_replies(b"".join(aof.drain())):
         if name == b"SELECT":
             index = int(arg)
         else:
@@ -134,19 +136,19 @@ def test_active_expiry_calls_touch_hook_only_for_tracked_keys() -> None:
     aof, effects = AofBuffer(node.clock), node.machine.keyspace.effects
     effects.add_consumer(aof)
     touched: list[bytes] = []
-    on_touch = effects.on_touch
+    on_touch = effects.on_key_changed
     assert on_touch is not None
 
     def note(key: bytes) -> None:
         touched.append(key)
         on_touch(key)
 
-    effects.on_touch = note
+    effects.on_key_changed = note
     node.advance(11)
     node.tick()
     assert touched == [b"7"]
     assert tracker.take_pushed() == [[b"invalidate", [b"7"]]]
-    assert sorted(int(key) for _, key in decode_replies(b"".join(aof.take()))[1:]) == list(
+    assert sorted(int(key) for _, key in decode_replies(b"".join(aof.drain()))[1:]) == list(
         range(300)
     )
 
@@ -172,9 +174,9 @@ def node_with_halved_maxmemory(policy: str) -> MemoryNode:
     batch of keys.
     """
     node = node_without_effect_recording(maxmemory="1gb", maxmemory_policy=policy)
-    node.receive(*[("SET", number, "v" * 1000) for number in range(1000)])
+    node.send_undecoded(*[("SET", number, "v" * 1000) for number in range(1000)])
     set_keys(node, range(-100, 0), "EX", 100)
-    node.machine.parts[NodeContext].timer = count(step=1_000_000).__next__
+    node.machine.parts[NodeContext].timer_ns = count(step=1_000_000).__next__
     node.call("CONFIG", "SET", "maxmemory", node.machine.keyspace.budget.used_bytes // 2)
     return node
 
@@ -186,7 +188,7 @@ def test_commands_evict_only_what_they_need_after_maxmemory_is_lowered() -> None
     used_bytes, evicted = budget.used_bytes, budget.evicted_count
     node.send(*[("GET", "any")] * 100)
     assert budget.evicted_count == evicted < 100
-    node.receive(*[("SET", f"new{number}", "v" * 1000) for number in range(100)], ["PING"])
+    node.send_undecoded(*[("SET", f"new{number}", "v" * 1000) for number in range(100)], ["PING"])
     assert budget.used_bytes <= used_bytes
     node.machine.chores.run_until(lambda: False)
     limit_bytes = node.machine.config.maxmemory
@@ -200,7 +202,7 @@ def test_writes_fail_with_oom_once_eviction_runs_out_of_keys() -> None:
     # The last eviction was slow, so the writer waits for its turn first.
     assert node.send(("SET", "new", "v")) == []
     node.machine.chores.run_until(lambda: False)
-    assert node.machine.proceed(node.session) == OUT_OF_MEMORY.encoded()
+    assert node.machine.run_backlog(node.session) == OUT_OF_MEMORY.encoded()
 
 
 def test_eviction_keeps_headroom_only_after_maxmemory_was_reached() -> None:
@@ -211,9 +213,9 @@ def test_eviction_keeps_headroom_only_after_maxmemory_was_reached() -> None:
         database.set(next(keys), b"v" * 10_000)
     node.tick()
     assert not budget.evicted_count
-    node.receive(*[("SET", next(keys), b"v" * 10_000) for _ in range(8)])
+    node.send_undecoded(*[("SET", next(keys), b"v" * 10_000) for _ in range(8)])
     node.tick()
     evicted = budget.evicted_count
-    node.receive(*[("SET", next(keys), b"v" * 10_000) for _ in range(8)])
+    node.send_undecoded(*[("SET", next(keys), b"v" * 10_000) for _ in range(8)])
     assert budget.evicted_count == evicted > 0
     assert budget.used_bytes > 0.99 * budget.limit_bytes

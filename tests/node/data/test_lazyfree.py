@@ -53,7 +53,7 @@ def test_lazy_free_releases_nested_objects_of_containers(container: type) -> Non
     assert free_all(garbage) > 1
     assert last() is None
     assert inner() is None
-    assert garbage.pending == 0
+    assert garbage.pending_element_count == 0
 
 
 @pytest.mark.parametrize("command", ["RPUSH", "SADD", "HSET", "ZADD", "XADD"])
@@ -62,14 +62,14 @@ def test_lazy_free_releases_large_collection_in_several_steps(command: str, widt
     node = node_without_effect_recording()
     members = [b"%0*d" % (width, number) for number in range(LAZYFREE_MIN_ELEMENTS)]
     if command == "XADD":
-        node.receive(*[("XADD", "k", "*", "field", each) for each in members])
+        node.send_undecoded(*[("XADD", "k", "*", "field", each) for each in members])
     elif command in ("HSET", "ZADD"):
         node.call(command, "k", *[arg for each in members for arg in (each, each)])
     else:
         node.call(command, "k", *members)
     garbage = LazyFree(Chores(int))
     garbage.free_many(node.session.db.remove_many([b"k"]))
-    assert garbage.pending == LAZYFREE_MIN_ELEMENTS
+    assert garbage.pending_element_count == LAZYFREE_MIN_ELEMENTS
     assert free_all(garbage) >= (4 if IS_COMPILED else 1)
 
 
@@ -103,7 +103,7 @@ def test_lazy_free_handles_zsets_lists_sets_and_hashes() -> None:
     garbage.enqueue_value(large_hash())
     del scored, members
     free_all(garbage)
-    assert garbage.pending == 0
+    assert garbage.pending_element_count == 0
 
 
 @pytest.mark.parametrize("words", [("DEL", "k"), ("UNLINK", "k"), ("RENAME", "a", "k")])
@@ -116,9 +116,9 @@ def test_del_unlink_and_rename_lazily_free_only_large_values(words: tuple[str, .
         node.call("SET", "a", "1")
         node.session.db.set(b"k", ListValue([b"x" * 500] * count))
         node.call(*words)
-        garbage = node.machine.parts[NodeContext].garbage
+        garbage = node.machine.parts[NodeContext].lazy_free
         assert garbage.is_busy is is_handed_over
-        assert garbage.pending == (count if is_handed_over else 0)
+        assert garbage.pending_element_count == (count if is_handed_over else 0)
 
 
 def test_large_value_expired_on_access_is_freed_lazily() -> None:
@@ -127,15 +127,15 @@ def test_large_value_expired_on_access_is_freed_lazily() -> None:
     node.call("PEXPIRE", "k", 1)
     node.advance(2)
     assert node.call("EXISTS", "k") == 0
-    assert node.machine.parts[NodeContext].garbage.pending == LAZYFREE_MIN_ELEMENTS
+    assert node.machine.parts[NodeContext].lazy_free.pending_element_count == LAZYFREE_MIN_ELEMENTS
 
 
 def test_flushall_frees_search_index_incrementally() -> None:
     node = node_without_effect_recording()
     node.call("FT.CREATE", "index", "SCHEMA", "text", "TEXT")
-    node.receive(*[("HSET", number, "text", f"word{number}") for number in range(1000)])
+    node.send_undecoded(*[("HSET", number, "text", f"word{number}") for number in range(1000)])
     node.call("FT.SEARCH", "index", "word1")
-    garbage, blocks = node.machine.parts[NodeContext].garbage, getallocatedblocks()
+    garbage, blocks = node.machine.parts[NodeContext].lazy_free, getallocatedblocks()
     node.call("FLUSHALL")
     assert getallocatedblocks() > blocks - 1000
     assert free_all(garbage) > 10
@@ -148,10 +148,10 @@ def test_flushdb_and_flushall_free_all_keys_lazily(name: str) -> None:
     for number in range(100):
         node.call("SET", number, "v", "PX", 1000)
     node.call(name)
-    garbage = node.machine.parts[NodeContext].garbage
-    assert garbage.pending == 100
+    garbage = node.machine.parts[NodeContext].lazy_free
+    assert garbage.pending_element_count == 100
     node.call("SET", "new", "v")
     while garbage.is_busy:
         node.tick()
     assert node.call("KEYS", "*") == [b"new"]
-    assert garbage.pending == 0
+    assert garbage.pending_element_count == 0

@@ -27,9 +27,9 @@ CREATE_COMMANDS = (
 def pack_all(node: MemoryNode) -> None:
     """Pack every collection that is currently unpacked."""
     packer = node.machine.keyspace.packer
-    packer.limit(0)
+    packer.set_unpacked_max(0)
     packer.step(lambda: False)
-    packer.limit(None)
+    packer.set_unpacked_max(None)
 
 
 @pytest.mark.parametrize("words", CREATE_COMMANDS)
@@ -40,7 +40,7 @@ def test_unpacked_collection_uses_more_memory_until_repacked(words: tuple[str, .
     node.call("PEXPIRE", key, 1000)
     before = budget.used_bytes, node.call("DUMP", key)
     dirty = node.machine.keyspace.effects.dirty
-    node.session.db.for_write(key.encode())
+    node.session.db.get_for_write(key.encode())
     assert budget.used_bytes > before[0]
     pack_all(node)
     assert (budget.used_bytes, node.call("DUMP", key)) == before
@@ -72,7 +72,7 @@ def test_commands_reply_identically_on_packed_and_unpacked_collections(seed: int
         )
         assert unpacked.call(*args) == reference.call(*args), args
         if random.random() < 0.5:
-            unpacked.session.db.for_write(key.encode())
+            unpacked.session.db.get_for_write(key.encode())
         if random.random() < 0.05:
             pack_all(unpacked)
     assert reference.call("DEBUG", "DIGEST") == unpacked.call("DEBUG", "DIGEST")

@@ -54,7 +54,7 @@ def test_command_stream_wraps_batch_in_one_multi_across_databases() -> None:
     assert encoded_args(data) == [
         b"MULTI", b"SELECT", b"0", b"INCR", b"a", b"SELECT", b"1", b"INCR", b"b", b"EXEC",
     ]  # fmt: skip
-    assert stream.database == 1
+    assert stream.selected_database == 1
 
 
 def test_command_stream_does_not_copy_large_arguments() -> None:

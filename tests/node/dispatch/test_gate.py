@@ -79,7 +79,7 @@ def test_monitor_client_data_command_is_rejected_and_not_counted_as_call() -> No
         refusal,
         Failure("EXECABORT Transaction discarded because of previous errors."),
     ]
-    commands = node.machine.gate.commands
+    commands = node.machine.gate.commands_by_original_name
     assert (commands[b"SET"].statistics.rejected, commands[b"SET"].statistics.calls) == (1, 0)
 
 
@@ -99,16 +99,16 @@ def test_monitor_client_data_command_is_rejected_and_not_counted_as_call() -> No
 )
 def test_errorstats_count_errors_by_code_prefix(text: bytes, code: str) -> None:
     gate = MemoryNode().machine.gate
-    gate._records.count_error(CommandError(text))
-    assert gate._records.error_counts == {code: 1}
-    assert gate._records.error_total == 1
+    gate._request_stats.count_error(CommandError(text))
+    assert gate._request_stats.error_counts == {code: 1}
+    assert gate._request_stats.error_total == 1
 
 
 def test_errorstats_are_disabled_after_128_distinct_codes() -> None:
     node = MemoryNode()
     for number in range(128):
         node.call("EVAL", "return redis.error_reply(ARGV[1])", 0, f"E{number} x")
-    stats = node.machine.gate._records
+    stats = node.machine.gate._request_stats
     assert len(stats.error_counts) == 128
     for code in ("ERR", "E1"):
         node.call("EVAL", "return redis.error_reply(ARGV[1])", 0, f"{code} x")
@@ -125,7 +125,7 @@ def test_container_command_without_subcommand_counts_as_rejected() -> None:
         node.set_effect_recording(is_observed)
         assert node.call("CONFIG") == Failure("ERR wrong number of arguments for 'config' command")
         node.call("CONFIG", "NOPE")
-        assert node.machine.gate.commands[b"CONFIG"].statistics.rejected == 1
+        assert node.machine.gate.commands_by_original_name[b"CONFIG"].statistics.rejected == 1
 
 
 # --- rename-command -------------------------------------------------------------------------------
@@ -146,7 +146,7 @@ def test_renamed_command_is_callable_only_by_new_name(is_observed: bool) -> None
         assert node.call(name, "a", "b") == "OK"
     assert node.call("set2") == Failure("ERR wrong number of arguments for 'set' command")
     # Statistics and the command table still use the original name.
-    assert node.machine.gate.commands[b"SET"].statistics.calls == 3
+    assert node.machine.gate.commands_by_original_name[b"SET"].statistics.calls == 3
     assert node.call("COMMAND", "INFO", "set") == [None]
     assert node.call("COMMAND", "INFO", "set2")[0][0] == b"set"
     assert node.call("COMMAND", "GETKEYS", "set2", "a", "b") == [b"a"]

@@ -22,7 +22,7 @@ def test_argument_syntax_of_every_declared_command_parses() -> None:
     declared = list(walk_specs(specs))
     assert len(declared) > len(specs) > 200
     for spec in declared:
-        parse_arguments(spec.args)
+        parse_arguments(spec.args_syntax)
 
 
 @pytest.mark.parametrize("category", ["raed", "-raed"])

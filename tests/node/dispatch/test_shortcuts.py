@@ -50,7 +50,9 @@ class ObstacleScenario:
         self.node.call("SET", "string", "value")
         self._initial_dirty_count = self.machine.keyspace.effects.dirty
         # A script or transaction calls LOLWUT to make the obstacle appear while it is running.
-        self.machine.gate.commands[b"LOLWUT"].function = lambda *_: self.obstruct() or b"+OK\r\n"
+        self.machine.gate.commands_by_original_name[b"LOLWUT"].function = lambda *_: (
+            self.obstruct() or b"+OK\r\n"
+        )
 
     @property
     def has_written(self) -> bool:
@@ -61,7 +63,7 @@ class ObstacleScenario:
         if self.obstacle == "RIGHTS":
             machine.accounts.set_user(b"default", [b"-@hash", b"-@string"], None)
         elif self.obstacle == "ROUTE":
-            machine.gate.set_route(_reject_keys, bytearray(16384))
+            machine.gate.set_routing_check(_reject_keys, bytearray(16384))
         elif self.obstacle == "MEMORY":
             assert self.node.call("CONFIG", "SET", "maxmemory", 1) == "OK"
         elif self.obstacle in _STEPS:
@@ -69,9 +71,9 @@ class ObstacleScenario:
         elif self.obstacle == "authentication":
             machine.accounts.set_default_password("secret")
             self.session.authenticated = False
-            self.session.reclassify()
+            self.session.reevaluate_gating()
         elif self.obstacle == "snapshot":
-            machine.snapshots.begin(RdbLayout(RdbMetadata()), tuple, large_value_bytes=100)
+            machine.snapshots.start_offset(RdbLayout(RdbMetadata()), tuple, large_value_bytes=100)
         return None
 
 
@@ -129,11 +131,11 @@ def _send_http_request(scenario: ObstacleScenario, request: bytes) -> bytes:
         on_disconnect=id,
         maybe_contexts=lambda: None,
     )
-    scenario.session = plane.add(ours, service)
+    scenario.session = plane.add_client(ours, service)
 
     def exchange(start: bytes) -> bytes:
         theirs.sendall(start + b" HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n")
-        plane.serve(plane.poller.poll(60))
+        plane.run_one_pass(plane.poller.poll(60))
         return b"" if scenario.session.wait else theirs.recv(10_000)
 
     with closing(theirs):
@@ -216,11 +218,11 @@ def test_removing_check_from_fast_path_condition_is_detected(
     if IS_COMPILED and name == "ARITY_CHECK":
         pytest.skip("a compiled command would read past the end of its arguments")
 
-    def can_skip(*args: object, rule: Callable[..., bool] = Gate.can_skip) -> bool:
+    def can_skip(*args: object, rule: Callable[..., bool] = Gate.can_bypass) -> bool:
         return rule(*args[:4], getattr(checks, name))
 
     monkeypatch.setattr("clustrio.node.dispatch.requests.Loop", plain.Loop)
-    monkeypatch.setattr(Gate, "can_skip", can_skip)
+    monkeypatch.setattr(Gate, "can_bypass", can_skip)
     # Without the arity check, the command fails with an exception, which `MemoryNode` reports.
     with pytest.raises(AssertionError, match=r"ignored|A command of client"):
         assert not _mishandled_obstacles(_via_pipeline), "an obstacle was ignored"

@@ -110,7 +110,10 @@ def assert_no_forbidden_reads() -> Iterator[None]:
 
 
 def index_definitions(node: InMemoryShard) -> dict[bytes, Any]:
-    return {name: each.command for name, each in node.machine.keyspace.database(0).metadata.items()}
+    return {
+        name: each.recreate_command
+        for name, each in node.machine.keyspace.database(0).extension_metadata.items()
+    }
 
 
 def test_acl_tests_cover_every_module_command_with_undeclared_keys() -> None:
@@ -120,7 +123,7 @@ def test_acl_tests_cover_every_module_command_with_undeclared_keys() -> None:
         name
         for name, (declaration, _) in declaring.LOADED_EXTENSION_COMMANDS.items()
         if name in declaring._MODULE_BY_COMMAND
-        and (not declaration.keys or declaration.syntax.startswith(f"{name} index "))
+        and (not declaration.key_positions or declaration.syntax.startswith(f"{name} index "))
     }
     assert reaching == {line.split()[0] for line in (*FORBIDDEN_REQUESTS, *FILTERED_REQUESTS)}
 

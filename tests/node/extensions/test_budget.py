@@ -34,7 +34,7 @@ _ZEROS = ",".join("0" * 60)
 @pytest.fixture(autouse=True)
 def _one_megabyte_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(budget, "_MIN_MEMORY_LIMIT_BYTES", 1 << 20)
-    monkeypatch.setattr(budget, "_BYTES_WITHOUT_MAXMEMORY", 1 << 20)
+    monkeypatch.setattr(budget, "_DEFAULT_MEMORY_LIMIT_BYTES", 1 << 20)
 
 
 def _replay_requests(node: MemoryNode, *requests: Sequence[CommandArg]) -> None:
@@ -183,7 +183,7 @@ def _measure_request(node: MemoryNode, args: Sequence[CommandArg]) -> tuple[int,
     )
     try:
         # In a transaction, a command can't renew its step budget by yielding to other clients.
-        node.receive(["MULTI"], args, ["EXEC"])
+        node.send_undecoded(["MULTI"], args, ["EXEC"])
     except _TooManyLinesError:
         pass  # The caller sees the number of lines.
     finally:
@@ -248,14 +248,14 @@ def test_oversized_extension_reply_fails_or_hits_output_buffer_limit() -> None:
     assert node.call("ARMGET", "k", *[0] * 5) == [_LARGE_STRING.encode()] * 5
     assert node.call("ARMGET", "k", *[0] * 6) == _MEMORY_BUDGET_ERROR
     node.call("CONFIG", "SET", "client-output-buffer-limit", "normal 500kb 0 0")
-    assert node.receive(["ARMGET", "k", 0, 0, 0, 9]) == b""
+    assert node.send_undecoded(["ARMGET", "k", 0, 0, 0, 9]) == b""
     assert "output buffer limits" in node.log.lines[-1]
 
 
 def test_applied_write_with_oversized_reply_does_not_return_error() -> None:
     node = MemoryNode()
     _replay_requests(node, ("JSON.SET", "k", "$", f'["{_LARGE_STRING * 6}"]'))
-    assert node.receive(["JSON.ARRPOP", "k"]) == b""
+    assert node.send_undecoded(["JSON.ARRPOP", "k"]) == b""
     assert node.take_propagated()[-1] == [b"JSON.ARRPOP", b"k"]
 
 

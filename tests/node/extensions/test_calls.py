@@ -60,7 +60,7 @@ def test_extension_call_matches_between_compiled_and_pure_loop(
         args = [random_arg(placeholder, rng) for placeholder in rng.choice(templates)]
         first, second = (node.call("RELAY.ONE", *args) for node in nodes)
         assert first == second, args
-        assert b"".join(feeds[0].take()) == b"".join(feeds[1].take()), args
+        assert b"".join(feeds[0].drain()) == b"".join(feeds[1].drain()), args
     assert data_digest(nodes[0].machine.keyspace) == data_digest(nodes[1].machine.keyspace)
 
 
@@ -68,9 +68,11 @@ def test_extension_call_matches_between_compiled_and_pure_loop(
 def test_extension_call_runs_native_commands_and_accepts_big_integers(exponent: int) -> None:
     node = node_without_effect_recording()
     for name in (b"SET", b"GET"):
-        node.machine.gate.commands[name].function = lambda session, args: b"-ERR Python\r\n"
+        node.machine.gate.commands_by_original_name[name].function = lambda session, args: (
+            b"-ERR Python\r\n"
+        )
     request = f"RELAY.POWER a {exponent}\r\n".encode()
     digits = b"-%d" % (1 << exponent)
     # The integers of the protocol have 64 bits.
     reply = b":%b\r\n" % digits if exponent < 64 else b"$%d\r\n%b\r\n" % (len(digits), digits)
-    assert node.machine.receive(node.session, request) == reply
+    assert node.machine.process_input(node.session, request) == reply

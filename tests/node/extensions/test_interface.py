@@ -182,7 +182,7 @@ def test_aof_rewrite_without_rdb_preamble_preserves_extension_value(node: Memory
     node.call("PILE.PUSH", "a", -1, 2)
     node.call("PEXPIRE", "a", 5000)
     other = MemoryNode()
-    other.machine.receive(
+    other.machine.process_input(
         other.session, b"".join(encode_dataset_as_commands(node.machine.keyspace))
     )
     assert other.call("PILE.SUM", "a") == 1
@@ -262,13 +262,13 @@ def test_time_limit_lets_called_command_finish_but_rejects_later_calls() -> None
     def set_slowly(session: Session, args: list[bytes]) -> bytes:
         session.db.set(args[1], args[2])
         if args[2] == b"3":
-            guard._overdue_command_number = THREAD_STATE.running.number
+            guard._overdue_command_number = THREAD_STATE.running_command.command_number
             guard._on_signal(sys._getframe())
-        session.db.changed(args[1], "$", b"set")
+        session.db.record_change(args[1], "$", b"set")
         return b"+OK\r\n"
 
     guard, node = ExtensionWatchdog(Config()), MemoryNode()
-    node.machine.gate.commands[b"SET"].function = set_slowly
+    node.machine.gate.commands_by_original_name[b"SET"].function = set_slowly
     assert node.call("PILE.LOOP", "a") == _TIME_LIMIT_ERROR
     assert node.call("GET", "a") == b"3"
     assert [b"SET", b"a", b"3"] in node.take_propagated()
@@ -285,7 +285,10 @@ def test_extension_time_limit_stops_infinite_loop_in_threaded_node() -> None:
     def run() -> None:
         config = Config()
         config.load("extension-time-limit 1\n")
-        THREAD_STATE.running.guard, THREAD_STATE.running.is_monitored = (
+        (
+            THREAD_STATE.running_command.watchdog,
+            THREAD_STATE.running_command.is_run_time_monitored,
+        ) = (
             ExtensionWatchdog(config),
             False,
         )
@@ -310,7 +313,10 @@ def test_extension_time_limit_counts_only_cpu_time() -> None:
     def run() -> None:
         config = Config()
         config.load("extension-time-limit 100\n")
-        THREAD_STATE.running.guard, THREAD_STATE.running.is_monitored = (
+        (
+            THREAD_STATE.running_command.watchdog,
+            THREAD_STATE.running_command.is_run_time_monitored,
+        ) = (
             ExtensionWatchdog(config),
             False,
         )
@@ -331,14 +337,19 @@ def test_extension_watchdog_holds_no_reference_to_deleted_value(
         """Run until the watchdog has sampled this function."""
         piles.append(weakref.ref(pile))
         pile.numbers.append(1)
-        running = THREAD_STATE.running
-        wait_for(lambda: running.guard and running.guard.sampled_line(running.number))
+        running = THREAD_STATE.running_command
+        wait_for(
+            lambda: running.watchdog and running.watchdog.slow_function_line(running.command_number)
+        )
         return 1
 
     def run() -> None:
         config = Config()
         config.load("extension-time-limit 0\n")
-        THREAD_STATE.running.guard, THREAD_STATE.running.is_monitored = (
+        (
+            THREAD_STATE.running_command.watchdog,
+            THREAD_STATE.running_command.is_run_time_monitored,
+        ) = (
             ExtensionWatchdog(config),
             False,
         )
@@ -379,5 +390,5 @@ def test_extension_replies_with_newlines_or_big_integers_are_valid_resp(version:
     node = MemoryNode()
     node.call("HELLO", version)
     for place, (_, reply) in enumerate(cases):
-        assert node.receive([f"PILE.ODD{version}", place, 0]) == reply
-        assert node.receive([f"PILE.ODD{version}", place, 1]) == b"*1\r\n" + reply
+        assert node.send_undecoded([f"PILE.ODD{version}", place, 0]) == reply
+        assert node.send_undecoded([f"PILE.ODD{version}", place, 1]) == b"*1\r\n" + reply

@@ -9,8 +9,8 @@ from struct import pack
 import pytest
 
 from clustrio.node.data.module_types import Value, decode_module_id
-from clustrio.node.formats.rdb.errors import RefusedValueError
-from clustrio.node.formats.rdb.modules import load_parts
+from clustrio.node.formats.rdb.errors import UnsupportedModuleValueError
+from clustrio.node.formats.rdb.modules import build_value_from_parts
 
 from ...support.memory_node import Failure, MemoryNode
 
@@ -90,14 +90,14 @@ def test_cuckoo_filter_item_count_never_goes_negative() -> None:
 def test_loading_module_value_rejects_saved_field_of_wrong_type(line: str) -> None:
     node = MemoryNode()
     node.call(*line.split())
-    value = node.machine.keyspace.database(0).stored(b"k")
+    value = node.machine.keyspace.database(0).get_even_if_expired(b"k")
     assert isinstance(value, Value)
     parts = [bytes(each) if isinstance(each, bytearray) else each for each in value.save()]
-    load_parts(*decode_module_id(value.module_id), parts)
+    build_value_from_parts(*decode_module_id(value.module_id), parts)
     for index, part in enumerate(parts[:20]):
         other = float(part) if isinstance(part, int) else 1
-        with pytest.raises(RefusedValueError):
-            load_parts(
+        with pytest.raises(UnsupportedModuleValueError):
+            build_value_from_parts(
                 *decode_module_id(value.module_id), [*parts[:index], other, *parts[index + 1 :]]
             )
 

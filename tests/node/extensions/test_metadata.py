@@ -32,7 +32,10 @@ def load_snapshot_metadata(node: MemoryNode, tmp_path: Path, *parts: bytes) -> l
     path = tmp_path / "dump.rdb"
     path.write_bytes(build_snapshot(*parts))
     list(load_snapshot(node.machine, str(path), drop_expired=True))
-    return [[*each.command] for each in node.machine.keyspace.database(0).metadata.values()]
+    return [
+        [*each.recreate_command]
+        for each in node.machine.keyspace.database(0).extension_metadata.values()
+    ]
 
 
 @pytest.mark.parametrize(
@@ -50,7 +53,7 @@ def test_snapshot_with_disallowed_metadata_command_is_rejected(tmp_path: Path, t
     node = MemoryNode()
     with pytest.raises(LoadError, match=r"not allowed.*rdb-skip-refused-keys"):
         load_snapshot_metadata(node, tmp_path, metadata_field(*text.split()))
-    assert not node.machine.keyspace.database(0).metadata
+    assert not node.machine.keyspace.database(0).extension_metadata
 
 
 def test_rdb_skip_refused_keys_skips_disallowed_metadata_commands(

@@ -18,5 +18,5 @@ def test_module_replies_match_recorded_redisbloom_replies(module: str, protocol:
     node.call("HELLO", protocol)
     for line in (_REPLIES_DIRECTORY / f"{module}.jsonl").read_text(encoding="utf-8").splitlines():
         recorded = json.loads(line)
-        reply = node.receive(shlex.split(recorded["request"]))
+        reply = node.send_undecoded(shlex.split(recorded["request"]))
         assert reply.decode("latin-1") == recorded[f"resp{protocol}"], recorded["request"]

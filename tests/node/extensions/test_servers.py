@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from clustrio.tools.common.wire import CallError
-from clustrio.tools.local.cluster import PROCESSES, LocalCluster
+from clustrio.tools.local.cluster import PROCESSES_MODE, LocalCluster
 
 from ...support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
 
@@ -86,7 +86,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     path.write_text(_EXTENSION_SOURCE)
     options = {"extension": str(path), "extension-time-limit": "300"}
     with LocalCluster(
-        2, 1, mode=PROCESSES, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options=options
+        2, 1, mode=PROCESSES_MODE, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options=options
     ) as running:
         yield running
 

@@ -75,18 +75,18 @@ def _change_as_tuple(change: Change) -> tuple[int, bytes | None, object]:
 def test_other_clients_are_served_while_extension_command_yields(node: MemoryNode) -> None:
     runner, other = install_manual_job_runner(node), node.connect()
     node.call("SET", "a", 1)
-    assert node.receive(["WAIT.SUM", "a", "b"], ["GET", "b"]) == b""
+    assert node.send_undecoded(["WAIT.SUM", "a", "b"], ["GET", "b"]) == b""
     assert other.call("INCR", "a") == 2
     node.take_effects()
     runner.jobs.pop()()
     assert node.take_pushed() == [6]
-    assert node.machine.proceed(node.session) == b"$1\r\n6\r\n"
+    assert node.machine.run_backlog(node.session) == b"$1\r\n6\r\n"
     assert node.take_propagated() == [[b"SET", b"b", b"6"]]
 
 
 def test_yielding_command_propagates_modified_value_as_restore(node: MemoryNode) -> None:
     runner, replica = install_manual_job_runner(node), MemoryNode()
-    assert node.receive(["WAIT.WRITE", "a", "text"]) == b""
+    assert node.send_undecoded(["WAIT.WRITE", "a", "text"]) == b""
     runner.jobs.pop()()
     assert node.take_pushed() == [4]
     propagated = node.take_propagated()
@@ -98,7 +98,7 @@ def test_yielding_command_propagates_modified_value_as_restore(node: MemoryNode)
 
 def test_key_deleted_while_command_yields_is_not_recreated(node: MemoryNode) -> None:
     runner, other = install_manual_job_runner(node), node.connect()
-    node.receive(["WAIT.WRITE", "a", "text"])
+    node.send_undecoded(["WAIT.WRITE", "a", "text"])
     other.call("DEL", "a")
     runner.jobs.pop()()
     assert node.take_pushed() == [Failure("ERR somebody has deleted it")]
@@ -107,15 +107,15 @@ def test_key_deleted_while_command_yields_is_not_recreated(node: MemoryNode) -> 
 
 def test_yielding_command_is_not_resumed_after_client_disconnects(node: MemoryNode) -> None:
     runner, other = install_manual_job_runner(node), node.connect()
-    other.receive(["WAIT.SUM", "a", "b"])
-    node.machine.disconnect(other.session)
+    other.send_undecoded(["WAIT.SUM", "a", "b"])
+    node.machine.disconnect_client(other.session)
     runner.jobs.pop()()
     assert node.call("EXISTS", "b") == 0
 
 
 def test_yielding_command_cannot_write_after_node_becomes_replica(node: MemoryNode) -> None:
     runner = install_manual_job_runner(node)
-    node.receive(["WAIT.SUM", "a", "b"])
+    node.send_undecoded(["WAIT.SUM", "a", "b"])
     node.connect().call("REPLICAOF", "127.0.0.1", "1")
     runner.jobs.pop()()
     assert "READONLY" in node.take_pushed()[0]
@@ -157,7 +157,7 @@ def test_watch_callback_receives_changed_key_and_new_value(node: MemoryNode) -> 
 def test_watch_callback_receives_reset_and_all_keys_after_load(node: MemoryNode) -> None:
     node.call("SET", "seen:a", "1")
     RECORDED_CHANGES.clear()
-    node.machine.loading.begin(0, "a file")
+    node.machine.loading.start_offset(0, "a file")
     node.machine.loading.end()
     assert [*map(_change_as_tuple, RECORDED_CHANGES)] == [(0, None, None), (0, b"seen:a", b"1")]
     RECORDED_CHANGES.clear()

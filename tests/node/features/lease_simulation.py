@@ -134,7 +134,7 @@ class LeaseSimulation:
         if is_failover:
             leases.on_demoted()
         else:
-            leases.on_slots_left(SLOTS)
+            leases.on_slots_lost(SLOTS)
         self.owner = 1 - self.owner
 
     def advance_time(self) -> None:

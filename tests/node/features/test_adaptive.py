@@ -37,7 +37,7 @@ def measure_miss_ratio(node: MemoryNode, requests: Sequence[int]) -> float:
     client, count = node.connect(), 0
     for first in range(0, len(requests), 400):
         batch = b"".join([_SET_NX_GET_TEMPLATE % key for key in requests[first : first + 400]])
-        count += node.machine.receive(client.session, batch).count(b"$-1\r\n")
+        count += node.machine.process_input(client.session, batch).count(b"$-1\r\n")
         node.advance(1000)
         node.tick()
     return count / len(requests)
@@ -90,7 +90,7 @@ def test_adaptive_eviction_matches_lru_after_restart_failover_or_migration(event
             target = new.machine.keyspace.database(0) if event == "restart" else staged
             source = old.machine.keyspace.database(0)
             for key in keys:
-                target.replace(key, VALUE)
+                target.set_without_event(key, VALUE)
                 target.set_access_stats(key, source.idle_s(key), source.frequency(key))
             for slot in staged.non_empty_slots():
                 new.machine.keyspace.database(0).adopt_slot(slot, staged)
@@ -153,7 +153,7 @@ def test_volatile_adaptive_evicts_only_keys_with_ttl() -> None:
 def test_ghost_entries_start_at_first_eviction_and_count_toward_maxmemory() -> None:
     node = cache_node("allkeys-adaptive", 300_000)
     write_filler_keys(node, 200)
-    policy = node.machine.keyspace.adaptive
+    policy = node.machine.keyspace.adaptive_policy
     assert policy is not None
     assert policy.ghost_bytes == 0
     node.call("SELECT", 1)
@@ -161,7 +161,7 @@ def test_ghost_entries_start_at_first_eviction_and_count_toward_maxmemory() -> N
     assert 0 < policy.ghost_bytes <= 0.03 * 300_000
     assert abs(int(info(node, "memory")["used_memory"]) - 300_000) < 1000
     node.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
-    assert node.machine.keyspace.adaptive is None
+    assert node.machine.keyspace.adaptive_policy is None
 
 
 @pytest.mark.skipif(not IS_COMPILED, reason="there is only the pure-Python core")
@@ -169,7 +169,7 @@ def test_compiled_adaptive_policy_matches_python_implementation() -> None:
     def story(policy: AdaptivePolicy, sample: ReuseSample) -> list[object]:
         policy.ticks_per_byte = 0.01
         policy.resize_ghost_table(4096)
-        sample.fit(100_000, 100, 400_000)
+        sample.fit_sampling_rate(100_000, 100, 400_000)
         results: list[object] = []
         for key in trace_of("zipf").requests[:8000]:
             identity = (key + 1) * 0x9E3779B97F4A7C15 % (1 << 63)
@@ -177,8 +177,11 @@ def test_compiled_adaptive_policy_matches_python_implementation() -> None:
             sample.on_use(identity, key % 200)
             if key % 8 == 0:
                 policy.on_miss(identity)
-                stamp = policy.stamp_of_new(identity, 100) - (key % 3000 << 4) & 0xFFFFFF
-                results += (policy.rank_of(stamp, key, 2.5), policy.stamp_after_use(stamp, True))
+                stamp = policy.stamp_for_new_key(identity, 100) - (key % 3000 << 4) & 0xFFFFFF
+                results += (
+                    policy.eviction_rank(stamp, key, 2.5),
+                    policy.stamp_after_use(stamp, True),
+                )
                 policy.on_removal(identity, stamp, key % 100)
         return [*results, policy.rank_version, *sample.take_misses()]
 
@@ -200,9 +203,9 @@ def test_miss_ratio_curve_predicts_misses_at_other_cache_sizes(name: str) -> Non
         curves[multiple] = miss_ratio_curve(node)
     predicted = dict(curves[1].points)
     assert predicted == pytest.approx(
-        predicted | {m: each.now for m, each in curves.items()}, rel=0.08
+        predicted | {m: each.current_miss_ratio for m, each in curves.items()}, rel=0.08
     )
-    assert curves[1].lru_miss_ratio == pytest.approx(curves[1].now, rel=0.08)
+    assert curves[1].lru_miss_ratio == pytest.approx(curves[1].current_miss_ratio, rel=0.08)
 
 
 @pytest.mark.parametrize("ending", [("DEL",), ("PEXPIRE", 1)])
@@ -226,7 +229,10 @@ def test_miss_ratio_curve_needs_enough_reads_and_can_be_disabled() -> None:
     node.send(*reads)
     assert "miss_ratio_curve" not in info(node, "stats")
     node.send(*reads)
-    assert (miss_ratio_curve(node).now, miss_ratio_curve(node).memory_bytes) == (0.5, 200_000)
+    assert (miss_ratio_curve(node).current_miss_ratio, miss_ratio_curve(node).memory_bytes) == (
+        0.5,
+        200_000,
+    )
     node.call("CONFIG", "RESETSTAT")
     assert "miss_ratio_curve" not in info(node, "stats")
     node.call("CONFIG", "SET", "miss-ratio-curve", "no")

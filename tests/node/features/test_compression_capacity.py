@@ -161,14 +161,14 @@ class RequestProbe(MemoryNode):
         self._creation = _VALUE_KINDS[kind][1](0)
         self._reset()
         self._size_bytes = self._data_bytes()
-        self._has_field_index = bool(self.machine.keyspace.field_index_bytes)
+        self._has_field_index = bool(self.machine.keyspace.field_ttl_index_bytes)
 
     def _reset(self) -> None:
         for database in self.machine.keyspace.existing_databases():
             if database.key_count():
                 database.clear()
-        self.machine.keyspace.measure_field_index()
-        self.receive(self._creation)
+        self.machine.keyspace.measure_field_ttl_index()
+        self.send_undecoded(self._creation)
 
     def _data_bytes(self) -> int:
         """Return the size of the values, regardless of how they are stored."""
@@ -197,7 +197,7 @@ class RequestProbe(MemoryNode):
             return None if reply is None else 0 if isinstance(reply, Failure) else 1
         growth_bytes = self._data_bytes() - self._size_bytes
         # The first field TTL of a hash adds an entry to an index.
-        has_new_index = keyspace.field_index_bytes and not self._has_field_index
+        has_new_index = keyspace.field_ttl_index_bytes and not self._has_field_index
         adds_data = growth_bytes > _GROWTH_MAX_BYTES or keyspace.key_count() > 1 or has_new_index
         self._reset()
         if adds_data:
@@ -237,7 +237,10 @@ class FilledNode(CompressionNode):
             assert self.budget.evicted_count == 0
             if self.used_bytes > 0.65 * limit_bytes:
                 self._compress_all()
-                if self.codec.current is not None and self.used_bytes > 0.645 * limit_bytes:
+                if (
+                    self.codec.current_dictionary is not None
+                    and self.used_bytes > 0.645 * limit_bytes
+                ):
                     break
         self.key_count = len(self._creations)
 
@@ -248,11 +251,11 @@ class FilledNode(CompressionNode):
     def _compress_all(self) -> None:
         self.finish_background_work()
         self.session.db.compress_some(0, 1 << 62, False)
-        self.codec.raw_bytes = 0
+        self.codec.uncompressed_written_bytes = 0
 
     def run(self, data: bytes) -> None:
         """Send requests. The background work only runs while they have to wait."""
-        self.machine.receive(self.session, data)
+        self.machine.process_input(self.session, data)
         self.peak_bytes = max(self.peak_bytes, self.used_bytes)
         for _ in range(100_000):
             if self.session.wait is None:
@@ -260,7 +263,7 @@ class FilledNode(CompressionNode):
             self.finish_jobs()
             self.machine.chores.run_next()
             for session in self.machine.clients.pop_ready_sessions():
-                self.machine.proceed(session)
+                self.machine.run_backlog(session)
         raise AssertionError("the requests wait forever")
 
     def capacity_problems(self, data: bytes) -> Iterator[str]:
@@ -278,7 +281,7 @@ class FilledNode(CompressionNode):
         if keyspace.effects.dirty != dirty or self.budget.evicted_count:
             for database in keyspace.existing_databases():
                 database.clear()
-            keyspace.measure_field_index()
+            keyspace.measure_field_ttl_index()
             if self.budget.evicted_count:
                 self.budget.evicted_count = 0
                 self.finish_background_work()
@@ -290,9 +293,11 @@ def train_dictionary_for(kind: str) -> bytes | None:
     """Train a dictionary in advance, because a small node takes too few samples for one."""
     node = MemoryNode()
     for number in range(100):
-        node.machine.receive(node.session, encode_for_key(_VALUE_KINDS[kind][1](number), number))
+        node.machine.process_input(
+            node.session, encode_for_key(_VALUE_KINDS[kind][1](number), number)
+        )
     for key in node.call("KEYS", "*"):
-        node.session.db.pack(key)
+        node.session.db.pack_value_inline(key)
     return train(node.session.db.sample_values(100))
 
 
@@ -324,7 +329,9 @@ def test_command_adding_no_data_keeps_compressed_node_capacity(
     node: FilledNode, kind: str, seed: int
 ) -> None:
     probe, problems, edit_count = RequestProbe(kind), [], 0
-    assert node.used_bytes + node.codec.usage()[2] > 1.3 * node.limit_bytes, "too little is saved"
+    assert node.used_bytes + node.codec.usage_stats()[2] > 1.3 * node.limit_bytes, (
+        "too little is saved"
+    )
     for rule, is_for_this_kind in rules_for(kind):
         found = probe.choose_request(
             rule, Random(f"{seed} {rule.full_name}"), _DRAWS if is_for_this_kind else 4

@@ -16,7 +16,7 @@ from clustrio.node.config.syntax import ConfigFileError
 from clustrio.node.core import IS_COMPILED
 from clustrio.node.core.store.dictionaries import load_zstd
 from clustrio.node.data import dictionary_trials
-from clustrio.node.data.compression import DICTIONARY_BYTES
+from clustrio.node.data.compression import DICTIONARY_MEMORY_BYTES
 from clustrio.node.dispatch.context import NodeContext
 from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.persistence.replay import CommandReplayer
@@ -85,7 +85,7 @@ class CompressionNode(MemoryNode):
         self.compression = self.machine.parts[NodeContext].compression
         self.codec, self.budget = self.compression.codec, self.machine.keyspace.budget
         self.jobs: list[tuple[Callable[[], Any], Callable[[Any, BaseException | None], None]]] = []
-        self.compression.connect(lambda job, done: self.jobs.append((job, done)))
+        self.compression.set_job_runner(lambda job, done: self.jobs.append((job, done)))
         self.peak_bytes = self.wait_count = 0
 
     def _tick_timer(self) -> int:
@@ -107,7 +107,7 @@ class CompressionNode(MemoryNode):
     def resume(self) -> list[DecodedReply]:
         """Return the replies of the clients that no longer wait."""
         awake = self.machine.clients.pop_ready_sessions()
-        return [reply for each in awake for reply in decode_replies(self.machine.proceed(each))]
+        return [reply for each in awake for reply in decode_replies(self.machine.run_backlog(each))]
 
     def call_and_wait(self, request: Request) -> DecodedReply:
         """Send a request and return its reply. There are no ticks, and background work only runs
@@ -119,7 +119,7 @@ class CompressionNode(MemoryNode):
             if replies:
                 self.peak_bytes = max(self.peak_bytes, self.budget.used_bytes)
                 return replies[0]
-            if not self.machine.chores.awake:
+            if not self.machine.chores.awake_chores:
                 self.finish_jobs()
             self.machine.chores.run_next()
             replies = self.resume()
@@ -160,7 +160,7 @@ class CompressionNode(MemoryNode):
 
     @property
     def dictionary_count(self) -> int:
-        return self.codec.usage()[0]
+        return self.codec.usage_stats()[0]
 
 
 def node_with_dictionary(policy: str = "noeviction") -> CompressionNode:
@@ -350,7 +350,7 @@ def test_hot_keys_are_not_decompressed_on_every_read(make: Callable[[], Compress
     reads = [("GET", key) for key in sorted(node.call("KEYS", "*"))[:10]] * 10
     node.call("CONFIG", "RESETSTAT")
     for _ in range(100):
-        node.receive(*reads)
+        node.send_undecoded(*reads)
         node.finish_background_work()
     assert node.codec.expansions <= 500
 
@@ -397,11 +397,11 @@ def test_script_editing_every_compressed_key_stays_near_maxmemory(
     node.advance(10_000)
     node.send_fast(set_requests(range(key_count)))
     node.finish_background_work()
-    current, total_count = node.codec.current, node.call("DBSIZE")
+    current, total_count = node.codec.current_dictionary, node.call("DBSIZE")
     node.send_fast([("EVAL", EDIT_ALL_KEYS_SCRIPT, 0, key_count)])
     node.finish_background_work()
     assert node.peak_bytes < 1.05 * LIMIT_BYTES
-    assert node.codec.current is current
+    assert node.codec.current_dictionary is current
     assert node.call("DBSIZE") >= total_count * (0.95 if total_count > key_count else 1)
 
 
@@ -460,7 +460,7 @@ def test_modified_values_stay_compressed_after_disabling_if_memory_is_short(
     node.call("CONFIG", "SET", "value-compression", "no")
     for number in range(len(keys)):
         names: dict[CommandArg, str] = {"old": f"old{number}", "new": f"new{number}"}
-        node.receive(*([names.get(arg, arg) for arg in each] for each in requests))
+        node.send_undecoded(*([names.get(arg, arg) for arg in each] for each in requests))
     assert node.budget.used_bytes < LIMIT_BYTES
     node.finish_background_work()
     assert node.machine.keyspace.key_count() == len(keys)
@@ -483,7 +483,7 @@ def test_compression_does_no_work_until_memory_is_short(
     node = CompressionNode(**settings)
     node.send_slowly(set_requests(range(key_count)))
     assert node.codec.compressions == node.compression.training_count == 0
-    assert node.compression.used_bytes == node.machine.chores["compression"].steps == 0
+    assert node.compression.used_bytes == node.machine.chores["compression"].step_count == 0
 
 
 @needs_compiled_core
@@ -517,9 +517,11 @@ def test_compression_samples_and_dictionaries_count_toward_maxmemory() -> None:
     node.send_fast(set_requests(range(UNCOMPRESSED_CAPACITY * 3 // 4)))
     free_bytes = node.budget.limit_bytes
     node.tick()
-    assert 200_000 < free_bytes - node.budget.limit_bytes < DICTIONARY_BYTES
+    assert 200_000 < free_bytes - node.budget.limit_bytes < DICTIONARY_MEMORY_BYTES
     node.finish_background_work()
-    assert free_bytes - node.budget.limit_bytes == pytest.approx(DICTIONARY_BYTES, abs=50_000)
+    assert free_bytes - node.budget.limit_bytes == pytest.approx(
+        DICTIONARY_MEMORY_BYTES, abs=50_000
+    )
     # Otherwise, the core would leave all evictions to Python.
     assert node.budget.used_bytes == node.session.db.used_bytes
 
@@ -530,11 +532,11 @@ def test_compression_samples_and_dictionaries_count_toward_maxmemory() -> None:
 @needs_compiled_core
 def test_compression_dictionary_is_kept_while_data_stays_similar() -> None:
     node = full_cache_node()
-    current = node.codec.current
+    current = node.codec.current_dictionary
     node.call("CONFIG", "RESETSTAT")
     node.send_slowly(set_requests(range(4 * UNCOMPRESSED_CAPACITY, 10 * UNCOMPRESSED_CAPACITY)))
     assert node.compression.training_count <= 2
-    assert node.codec.current is current
+    assert node.codec.current_dictionary is current
 
 
 @needs_compiled_core
@@ -559,7 +561,7 @@ def test_new_kind_of_data_gets_new_dictionary_and_old_one_is_freed() -> None:
 def test_flushall_and_flushdb_drop_compression_dictionary(command: str) -> None:
     node = node_with_dictionary()
     node.call(command)
-    assert node.codec.current is None
+    assert node.codec.current_dictionary is None
     node.finish_background_work()
     assert node.compression.used_bytes == 0
     node.send_fast(set_requests(range(UNCOMPRESSED_CAPACITY * 3 // 2)))
@@ -598,7 +600,7 @@ def test_dictionary_training_works_when_thread_cannot_start() -> None:
         raise RuntimeError("can't start new thread")
 
     node = CompressionNode()
-    node.compression.connect(fail)
+    node.compression.set_job_runner(fail)
     node.send_fast(set_requests(range(UNCOMPRESSED_CAPACITY * 3 // 2)))
     assert any("Cannot start a thread" in line for line in node.log.lines)
 
@@ -626,7 +628,7 @@ def test_failed_dictionary_training_releases_waiting_writer_with_oom(
 
 def test_disabling_compression_keeps_dictionary_until_values_are_replaced() -> None:
     node = node_with_dictionary()
-    current = node.codec.current
+    current = node.codec.current_dictionary
     node.call("CONFIG", "SET", "value-compression", "no")
     node.call("CONFIG", "RESETSTAT")
     node.send_slowly(set_requests(range(UNCOMPRESSED_CAPACITY, UNCOMPRESSED_CAPACITY + 100)))
@@ -634,7 +636,7 @@ def test_disabling_compression_keeps_dictionary_until_values_are_replaced() -> N
     assert node.codec.compressions == 0
     node.call("CONFIG", "SET", "value-compression", "yes")
     node.finish_background_work()
-    assert node.codec.current is current
+    assert node.codec.current_dictionary is current
     del current  # It would keep the dictionary alive.
     node.call("CONFIG", "SET", "value-compression", "no")
     node.send(*(("SET", number, "short") for number in range(UNCOMPRESSED_CAPACITY + 100)))

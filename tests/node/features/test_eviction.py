@@ -85,10 +85,10 @@ def test_maxmemory_clients_evicts_client_with_many_watches_or_subscriptions(
     greedy = node.connect()
     greedy.send((*words, *range(100)))
     node.tick()
-    assert not greedy.session.close_now
+    assert not greedy.session.is_closing_now
     greedy.send((*words, *range(1000)))
     node.tick()
-    assert greedy.session.close_now
+    assert greedy.session.is_closing_now
 
 
 def fill_and_evict_half(node: MemoryNode, policy: str, count: int, tag: str = "") -> set[int]:
@@ -108,7 +108,7 @@ def fill_and_evict_half(node: MemoryNode, policy: str, count: int, tag: str = ""
     node.call("CONFIG", "SET", "maxmemory", "1gb")
     half = node.machine.keyspace.budget.used_bytes // 2
     node.call("CONFIG", "SET", "maxmemory", half + IDLE_CLIENT_BYTES)
-    while node.machine.parts[Eviction].is_exceeded:
+    while node.machine.parts[Eviction].is_out_of_memory:
         node.tick()
     return {int(key[len(tag) :]) for key in node.call("KEYS", "*")}
 
@@ -191,12 +191,15 @@ def test_eviction_candidate_is_reevaluated_after_being_accessed() -> None:
     node.call("MSET", *(arg for number in range(50) for arg in (number, "x")))
     node.advance(1000)
     policy, database = node.machine.parts[Eviction].policy, node.session.db
-    assert database.victim(policy.order, policy.only_volatile, 5) is not None
+    assert database.pick_eviction_victim(policy.eviction_order, policy.only_volatile, 5) is not None
     for number in range(50):
         node.call("GET", number)
     node.call("SET", "unused", "x")
     database.set_access_stats(b"unused", 5, None)
-    found = {database.victim(policy.order, policy.only_volatile, 5) for _ in range(200)}
+    found = {
+        database.pick_eviction_victim(policy.eviction_order, policy.only_volatile, 5)
+        for _ in range(200)
+    }
     assert (5, b"unused") in found
     assert {idle_s for each in found if each for idle_s in each[:1]} == {0, 5}
 
@@ -239,7 +242,7 @@ def test_pipelined_and_single_requests_behave_identically_at_maxmemory(
     nodes = [MemoryNode(maxmemory=250_000, maxmemory_policy=policy) for _ in range(2)]
     for node in nodes:
         node.set_effect_recording(is_observed)
-        node.machine.gate.set_required("test", False)
+        node.machine.gate.set_required_for_all("test", False)
     single, piped = nodes
     alone = [single.call(*request) for request in requests]
     together = []

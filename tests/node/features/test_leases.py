@@ -175,13 +175,13 @@ def test_leases_count_toward_maxmemory() -> None:
 def test_leases_of_disconnected_client_are_released_in_batches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("clustrio.node.features.leases._MAX_ENDED_PER_BATCH", 2)
+    monkeypatch.setattr("clustrio.node.features.leases._MAX_LEASES_ENDED_PER_BATCH", 2)
     node = MemoryNode()
     others = [node.connect() for _ in "abc"]
     for other, key in zip(others, "abc", strict=True):
         node.call("LEASE", "TAKE", key, "t", 60_000)
         assert other.send(["LEASE", "GET", key, "BLOCK", 0]) == []
-    node.machine.disconnect(node.session)
+    node.machine.disconnect_client(node.session)
     assert [len(other.take_pushed()) for other in others] == [1, 1, 0]
     assert others[0].call("LEASE", "GET", "c") == [None, -2, None, 0], "it is over all the same"
     node.machine.tick(lambda: False)

@@ -103,7 +103,7 @@ def test_many_single_slot_migrations_are_batched_into_one_notification() -> None
 def test_atomic_slot_migration_notifies_at_start_and_end() -> None:
     pair = MigrationPair()
     client, elsewhere = connect_subscribed_client(pair.a), connect_subscribed_client(pair.b)
-    pair.begin(0, 99)
+    pair.start_offset(0, 99)
     assert take_notifications(client) == [[b"SMIGRATING", b"0-99"]]
     pair.send_all_chunks()
     pair.hand_over()
@@ -133,7 +133,7 @@ def test_smigrated_uses_same_addresses_as_redirects() -> None:
 def test_imported_or_unassigned_slots_send_no_maint_notification() -> None:
     pair = MigrationPair()
     client = connect_subscribed_client(pair.a)
-    pair.a.cluster.command(ask.DelSlots((5,)))
+    pair.a.cluster.run_command(ask.DelSlots((5,)))
     pair.a.call("CLUSTER", "SETSLOT", 9000, "IMPORTING", pair.b.id)
     pair.a.call("CLUSTER", "SETSLOT", 9000, "NODE", pair.a.id)
     advance_time(pair.a, 5000)

@@ -107,8 +107,8 @@ def test_field_ttl_index_is_swept_faster_only_while_hashes_are_deleted(
         index.schedule(b"%d" % number, number)
         if deletes:
             alive.discard(b"%d" % (number - 500))
-        while index.sweep_debt >= 16:
-            index.sweep(16, alive.__contains__)
+        while index.entries_to_sweep >= 16:
+            index.sweep_obsolete(16, alive.__contains__)
             visits += 16
     assert visits <= most_visits
     assert len(index) <= most_entries
@@ -130,7 +130,7 @@ def test_tracking_table_counts_as_used_memory_up_to_tenth_of_maxmemory() -> None
     before = _used_bytes(node)
     replies = reader.send(*(("EXISTS", *(f"{n}:{m}" for m in range(1000))) for n in range(8)))
     invalidated = [each for each in replies + reader.take_pushed() if each != 0]
-    assert len(invalidated) + len(node.machine.parts[ClientTracking].table) == 8000
+    assert len(invalidated) + len(node.machine.parts[ClientTracking].readers_by_key) == 8000
     assert 1.9 * MB < _used_bytes(node) - before < 2.1 * MB
     node.tick()
     assert node.machine.keyspace.budget.limit_bytes < 18.1 * MB
@@ -149,8 +149,8 @@ def test_flushall_restarts_aof_rewrite_that_pins_much_of_maxmemory(
     writes = [("SET", number, bytes(10_000)) for number in range(count)]
     node.send(*writes)
     persistence.record_background_save_start(BackgroundSaveKind.REWRITE)
-    snapshot = node.machine.snapshots.begin(RdbLayout(RdbMetadata()), tuple)
-    persistence.watch(snapshot)
+    snapshot = node.machine.snapshots.start_offset(RdbLayout(RdbMetadata()), tuple)
+    persistence.track_snapshot_progress(snapshot)
     node.files.stop_saving = snapshot.abort
     assert node.send(("FLUSHALL",), *writes) == ["OK"] * (count + 1)
     assert snapshot.is_aborted == persistence.rewrite_stats.is_scheduled == is_restarted

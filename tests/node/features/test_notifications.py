@@ -148,7 +148,7 @@ def test_key_expiry_publishes_expired_event() -> None:
 
 
 def is_recording_effects(node: MemoryNode) -> bool:
-    return node.machine.keyspace.effects.observed
+    return node.machine.keyspace.effects.has_consumers
 
 
 def test_effects_are_recorded_only_while_notifications_are_enabled() -> None:

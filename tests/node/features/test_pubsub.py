@@ -11,7 +11,7 @@ def test_losing_slot_unsubscribes_its_shard_channel_subscribers() -> None:
     one, other = node.connect(), node.connect()
     one.send(("SSUBSCRIBE", "a"), ("SSUBSCRIBE", "b"))
     other.send(("SSUBSCRIBE", "a"), ("SUBSCRIBE", "a"))
-    node.machine.parts[PubSub].on_slots_left({key_slot(b"a")})
+    node.machine.parts[PubSub].on_slots_lost({key_slot(b"a")})
     assert one.take_pushed() == [[b"sunsubscribe", b"a", 1]]
     assert other.take_pushed() == [[b"sunsubscribe", b"a", 0]]
     assert node.call("SPUBLISH", "a", "x") == 0
@@ -23,7 +23,7 @@ def test_client_leaves_subscriber_mode_when_its_only_shard_channel_moves() -> No
     node = MemoryNode()
     client = node.connect()
     client.call("SSUBSCRIBE", "a")
-    node.machine.parts[PubSub].on_slots_left({key_slot(b"a")})
+    node.machine.parts[PubSub].on_slots_lost({key_slot(b"a")})
     client.take_pushed()
     assert client.call("PING") == "PONG"
 
@@ -32,8 +32,8 @@ def test_pubsub_delivers_messages_forwarded_by_other_nodes() -> None:
     node = MemoryNode()
     client = node.connect()
     client.send(("SUBSCRIBE", "a"), ("SSUBSCRIBE", "a"))
-    node.machine.parts[PubSub].deliver(b"a", b"1", False)
-    node.machine.parts[PubSub].deliver(b"a", b"2", True)
+    node.machine.parts[PubSub].deliver_from_cluster(b"a", b"1", False)
+    node.machine.parts[PubSub].deliver_from_cluster(b"a", b"2", True)
     assert client.take_pushed() == [[b"message", b"a", b"1"], [b"smessage", b"a", b"2"]]
 
 

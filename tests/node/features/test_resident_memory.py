@@ -90,7 +90,7 @@ def _run_with_unaccounted_memory(node: MemoryNode, hidden_mb: int, milliseconds:
     budget = node.machine.keyspace.budget
     for _ in range(milliseconds // 100):
         resident_bytes = budget.used_bytes + hidden_mb * MB
-        node.machine.parts[ResidentMemory].adjust_budget(resident_bytes, node.clock.now_ms)
+        node.machine.parts[ResidentMemory].adjust_data_limit(resident_bytes, node.clock.now_ms)
         _advance_and_tick(node, 100)
     return round(budget.used_bytes / MB)
 
@@ -123,7 +123,7 @@ def test_limit_lowered_for_unaccounted_memory_does_not_reject_writes() -> None:
     # Half of the keys are volatile, which wrongly suggests that they use half of the memory.
     for number in range(140):
         node.call("SET", f"tiny{number}", "", "EX", 1000)
-    node.machine.parts[ResidentMemory].adjust_budget(1000 * MB, node.clock.now_ms)
+    node.machine.parts[ResidentMemory].adjust_data_limit(1000 * MB, node.clock.now_ms)
     assert node.machine.parts[MemoryLimit].unaccounted_bytes > 4 * MB
     assert [node.call("SET", "a", "b") for _ in range(200)] == ["OK"] * 200
 
@@ -135,7 +135,7 @@ def test_writes_are_rejected_while_rss_stays_far_above_maxmemory(policy: str) ->
     node.call("CONFIG", "SET", "repl-backlog-size", "100mb")
     node.machine.replication.ensure_backlog()
     for _ in range(60):
-        node.machine.replication.feed(_VALUE * 4)
+        node.machine.replication.append_to_stream(_VALUE * 4)
     _run_with_unaccounted_memory(node, 60, 900)
     assert node.call("SET", "a", "b") == "OK"
     _run_with_unaccounted_memory(node, 60, 1000)
@@ -168,7 +168,7 @@ def test_writes_are_accepted_if_rss_excess_is_moderate_or_limit_is_small(
 def _state_after_holding_rss(node: MemoryNode, resident_mb: int) -> str:
     for _ in range(20):
         node.advance(100)
-        node.machine.parts[ResidentMemory].adjust_budget(resident_mb * MB, node.clock.now_ms)
+        node.machine.parts[ResidentMemory].adjust_data_limit(resident_mb * MB, node.clock.now_ms)
     return info(node, "memory")["maxmemory_state"]
 
 
@@ -242,7 +242,9 @@ class _FloodedNode:
 
     def __init__(self) -> None:
         self.node, self.peers_mb = _full_node(), 60
-        self.node.machine.parts[PendingLogins].meters.append(lambda: self.peers_mb * MB)
+        self.node.machine.parts[PendingLogins].memory_usage_callbacks.append(
+            lambda: self.peers_mb * MB
+        )
         self._resident = self.node.machine.parts[ResidentMemory]
         assert _run_with_unaccounted_memory(self.node, 60, 1000) == 35
 

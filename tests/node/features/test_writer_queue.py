@@ -60,7 +60,7 @@ class SlowEvictionNode(MemoryNode):
 
     def proceed(self) -> dict[int, list[DecodedReply]]:
         awake = self.machine.clients.pop_ready_sessions()
-        return {each.id: decode_replies(self.machine.proceed(each)) for each in awake}
+        return {each.id: decode_replies(self.machine.run_backlog(each)) for each in awake}
 
 
 def test_writer_queue_runs_one_write_per_pass_in_arrival_order() -> None:
@@ -94,7 +94,7 @@ def test_writer_queue_releases_all_writers_once_eviction_is_fast() -> None:
 def test_writer_queue_skips_disconnected_client() -> None:
     node = SlowEvictionNode()
     gone, other = node.connect_waiting_writer(), node.connect_waiting_writer()
-    node.machine.disconnect(gone.session)
+    node.machine.disconnect_client(gone.session)
     assert node.run_queue_step() == {other.session.id: ["OK"]}
 
 
@@ -145,7 +145,7 @@ def test_input_buffer_of_queued_writer_stays_bounded() -> None:
             assert client.session.stream.pending_bytes < 2 * MB
             waited += client.session.wait is not None
             node.machine.chores["writers"].step(bool)
-            plane.flush_awake()
+            plane.flush_woken_clients()
             received += client.read_available()
     assert received == b"+OK\r\n" * 20
     assert waited > 10
@@ -162,7 +162,7 @@ def test_half_closed_client_gets_replies_to_its_queued_writes() -> None:
         for _ in range(200):
             run_pass(plane)
             node.machine.chores["writers"].step(bool)
-            plane.flush_awake()
+            plane.flush_woken_clients()
             received += client.read_available()
     assert received[4 * MB :].endswith(b":1000000\r\n" * 3)
 
@@ -180,7 +180,7 @@ def test_queued_writes_of_closed_connection_still_run_one_per_step(how: int) -> 
             assert not plane.poller.poll(0), "the loop would spin"
             counts.append(sum(database.exists(b"k%d" % n) for n in range(3)))
             node.machine.chores["writers"].step(bool)
-            plane.flush_awake()
+            plane.flush_woken_clients()
         assert counts == [0, 1, 2, 3]
         if how == socket.SHUT_WR:
             assert client.read_available() == b":1100001\r\n" * 3

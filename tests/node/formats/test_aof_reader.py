@@ -32,8 +32,8 @@ def test_aof_reader_returns_same_commands_for_any_chunk_size(size: int) -> None:
     chunks = [DATA[start : start + size] for start in range(0, len(DATA), size)]
     found, reader = read_all(chunks)
     assert found == COMMANDS
-    assert reader.offset == len(DATA)
-    assert not reader.rest_bytes
+    assert reader.last_command_end_offset == len(DATA)
+    assert not reader.incomplete_command_bytes
 
 
 @pytest.mark.parametrize("cut", range(1, 60))
@@ -42,15 +42,15 @@ def test_aof_reader_does_not_treat_truncated_tail_as_corruption(cut: int) -> Non
     ends = [sum(len(encode_command(each)) for each in COMMANDS[:count]) for count in range(6)]
     complete_count = max(count for count in range(6) if ends[count] <= cut)
     assert found == COMMANDS[:complete_count]
-    assert reader.offset == ends[complete_count]
-    assert reader.rest_bytes == cut - ends[complete_count]
+    assert reader.last_command_end_offset == ends[complete_count]
+    assert reader.incomplete_command_bytes == cut - ends[complete_count]
 
 
 def test_aof_reader_skips_timestamp_annotations() -> None:
     data = b"#TS:1700000000\r\n" + DATA + b"#TS:1700000001\r\n" + DATA + b"#TS:17000"
     found, reader = read_all([data[start : start + 50] for start in range(0, len(data), 50)])
     assert found == COMMANDS * 2
-    assert reader.rest_bytes == len(b"#TS:17000")
+    assert reader.incomplete_command_bytes == len(b"#TS:17000")
 
 
 def test_aof_reader_reports_start_offset_of_each_command() -> None:
@@ -109,7 +109,7 @@ def test_aof_entries_and_offsets_do_not_depend_on_chunk_boundaries(name: str) ->
             batch = reader.finish() if chunk is None else reader.feed(chunk)
             found += [(reader.offset_of_command(index), entry) for index, entry in enumerate(batch)]
         assert found == expected, size
-        assert (reader.offset, reader.rest_bytes) == (len(data), 0)
+        assert (reader.last_command_end_offset, reader.incomplete_command_bytes) == (len(data), 0)
         assert reader.trailing_annotation == (b"" if entries[-1] == SET else entries[-1][0])
         commands = [entry for entry in entries if len(entry) > 1]
         assert read_all([data[:size], data[size:]])[0] == commands
@@ -121,7 +121,7 @@ def read_until_corruption(data: bytes) -> tuple[list[list[bytes]], bytes, int | 
         found, reader = read_all([data])
     except AofFormatError as failure:
         return [], b"", failure.offset
-    return found, data[len(data) - reader.rest_bytes :], None
+    return found, data[len(data) - reader.incomplete_command_bytes :], None
 
 
 def test_aof_bit_flip_is_detected_or_parsed_faithfully() -> None:

@@ -20,8 +20,8 @@ REDIS_MANIFEST = (
 def test_aof_manifest_round_trips_redis_format() -> None:
     manifest = decode_manifest_untrusted("appendonly.aof", REDIS_MANIFEST)
     assert manifest.base == ManifestEntry("appendonly.aof.2.base.rdb", 2, "b")
-    assert [each.sequence for each in manifest.increments] == [2, 3]
-    assert [each.name for each in manifest.history] == ["appendonly.aof.1.incr.aof"]
+    assert [each.sequence for each in manifest.incremental_files] == [2, 3]
+    assert [each.name for each in manifest.history_files] == ["appendonly.aof.1.incr.aof"]
     assert (manifest.base_sequence, manifest.increment_sequence) == (2, 3)
     assert manifest.encode() == REDIS_MANIFEST
 
@@ -42,9 +42,9 @@ def test_aof_manifest_keeps_new_base_and_last_incr_file_after_rewrite() -> None:
     before = manifest.copy()
     assert manifest.add_incremental_file() == "log.2.incr.aof"
     assert manifest.add_base_file(is_snapshot=False) == "log.2.base.aof"
-    manifest.retire_increments(1)
+    manifest.mark_increments_as_history(1)
     assert [each.name for each in manifest.files()] == ["log.2.base.aof", "log.2.incr.aof"]
-    assert {each.name for each in manifest.history} == {"log.1.base.rdb", "log.1.incr.aof"}
+    assert {each.name for each in manifest.history_files} == {"log.1.base.rdb", "log.1.incr.aof"}
     assert [each.name for each in before.files()] == ["log.1.base.rdb", "log.1.incr.aof"]
 
 

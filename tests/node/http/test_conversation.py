@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from clustrio.node.http.conversation import (
-    HEAD_BYTES_MAX,
+    REQUEST_HEAD_BYTES_MAX,
     HttpError,
     HttpRequestStream,
     Request,
@@ -203,7 +203,7 @@ def test_malformed_or_ambiguous_http_requests_are_rejected(data: bytes, piecewis
 )
 def test_overlong_http_line_is_rejected_with_431(start: bytes) -> None:
     conversation = _connection_with_input(start)
-    for _ in range(HEAD_BYTES_MAX // 1000):
+    for _ in range(REQUEST_HEAD_BYTES_MAX // 1000):
         conversation.receive(b"a" * 1000)
     assert conversation.next_request() is None
     conversation.receive(b"a" * 1000)

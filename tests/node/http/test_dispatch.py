@@ -12,11 +12,11 @@ from clustrio.node.http.dispatch import CommandBatch, HttpDispatch, TargetNode
 from clustrio.node.http.requests import (
     BatchGet,
     ClientHeaders,
+    CommandBackedOperation,
     Delete,
     Get,
-    Health,
-    Metrics,
-    NodeOperation,
+    HealthRequest,
+    MetricsRequest,
     Put,
     parse_request_untrusted,
 )
@@ -32,13 +32,13 @@ _OTHER = Address("10.0.0.2", 7002)
 
 def _deliver(dispatch: HttpDispatch, message: CommandBatch, node: MemoryNode) -> None:
     channel = Channel()
-    _, data = channel.send(*message.commands)
-    (answer,) = channel.receive(node.machine.receive(node.session, data))
+    _, data = channel.encode_pipeline(*message.commands)
+    (answer,) = channel.receive(node.machine.process_input(node.session, data))
     assert isinstance(answer, PipelineReplies)
-    dispatch.answered(message, answer.replies)
+    dispatch.on_batch_replies(message, answer.replies)
 
 
-def _respond(operation: NodeOperation, nodes: Mapping[TargetNode, MemoryNode]) -> Response:
+def _respond(operation: CommandBackedOperation, nodes: Mapping[TargetNode, MemoryNode]) -> Response:
     dispatch = HttpDispatch(operation)
     while (message := dispatch.next_batch()) is not None:
         _deliver(dispatch, message, nodes[message.target])
@@ -53,7 +53,7 @@ def _headers(response: Response) -> dict[str, str]:
     return dict(line.split(": ", 1) for line in lines)
 
 
-def _status_and_json(node: MemoryNode, operation: NodeOperation) -> Any:
+def _status_and_json(node: MemoryNode, operation: CommandBackedOperation) -> Any:
     response = _respond(operation, {TargetNode(): node})
     return response.status, json.loads(response.body)
 
@@ -100,18 +100,20 @@ def test_http_batch_returns_items_in_key_order() -> None:
 def test_http_get_supports_raw_bytes_and_etag_revalidation() -> None:
     nodes = {TargetNode(): MemoryNode()}
     _respond(Put(b"k", b"\xff\x00", 9), nodes)
-    raw = _respond(Get(b"k", is_raw=True), nodes)
+    raw = _respond(Get(b"k", wants_raw_value=True), nodes)
     headers = _headers(raw)
     assert (raw.status, raw.body) == (200, b"\xff\x00")
     assert headers["Cache-Status"] == "Clustrio; hit; ttl=9"
     tag = headers["ETag"]
     assert _headers(_respond(Get(b"k"), nodes))["ETag"] == f"W/{tag}"
     for known in (tag, "*"):
-        same = _respond(Get(b"k", is_raw=True, known_etags=frozenset({known})), nodes)
+        same = _respond(
+            Get(b"k", wants_raw_value=True, if_none_match_etags=frozenset({known})), nodes
+        )
         assert (same.status, same.body, _headers(same)["ETag"]) == (304, b"", tag)
     _respond(Put(b"k", b"new"), nodes)
-    assert _respond(Get(b"k", known_etags=frozenset({tag})), nodes).status == 200
-    missing = _respond(Get(b"none", is_raw=True), nodes)
+    assert _respond(Get(b"k", if_none_match_etags=frozenset({tag})), nodes).status == 200
+    missing = _respond(Get(b"none", wants_raw_value=True), nodes)
     assert (missing.status, _headers(missing)["Cache-Status"]) == (404, "Clustrio; detail=miss")
 
 
@@ -129,7 +131,7 @@ def test_http_conditional_writes_prevent_lost_updates(is_raw: bool) -> None:
             operation = parse_request_untrusted(request, ClientHeaders())
         except HttpError as refusal:
             return refusal.status
-        assert not isinstance(operation, Health)
+        assert not isinstance(operation, HealthRequest)
         return _respond(operation, {TargetNode(): node}).status
 
     def tag() -> str:
@@ -172,7 +174,7 @@ def test_command_errors_map_to_http_status_codes() -> None:
     assert _status_and_json(node, Get(b"a"))[0] == 200
     assert _status_and_json(node, Get(b"b"))[0] == 403
     assert _status_and_json(node, Put(b"a", b"v"))[0] == 403
-    assert _status_and_json(node, Metrics())[0] == 403
+    assert _status_and_json(node, MetricsRequest())[0] == 403
     assert _status_and_json(node_serving_slots([0]), Get(b"k"))[0] == 503
     locked = MemoryNode(requirepass="secret")
     response = _respond(Get(b"k"), {TargetNode(): locked})
@@ -221,7 +223,7 @@ def test_http_batch_follows_moved_and_ask_redirects() -> None:
                 if command[0] == "GET"
                 else -1
             )
-        dispatch.answered(message, replies)
+        dispatch.on_batch_replies(message, replies)
     assert seen == {TargetNode(), TargetNode(_OTHER), TargetNode(_OTHER, is_asking=True)}
     items = json.loads(dispatch.response().body)["items"]
     for key, item in zip(keys, items, strict=True):
@@ -235,7 +237,7 @@ def _error_reply(text: str) -> Any:
 
 def _parse_replies(data: bytes) -> list[Any]:
     channel = Channel()
-    channel.send(("GET", "k"))
+    channel.encode_pipeline(("GET", "k"))
     (answer,) = channel.receive(data)
     assert isinstance(answer, PipelineReplies)
     return answer.replies
@@ -247,7 +249,7 @@ def test_http_request_in_redirect_loop_fails_with_503() -> None:
         message = dispatch.next_batch()
         if message is None:
             break
-        dispatch.answered(message, [_error_reply("MOVED 1 10.0.0.2:7002")])
+        dispatch.on_batch_replies(message, [_error_reply("MOVED 1 10.0.0.2:7002")])
     with pytest.raises(HttpError, match="MOVED") as caught:
         dispatch.response()
     assert caught.value.status == 503
@@ -257,6 +259,6 @@ def test_http_batch_is_rejected_when_values_exceed_size_limit() -> None:
     dispatch = HttpDispatch(BatchGet((b"k",) * 200))
     message = dispatch.next_batch()
     assert message is not None
-    dispatch.answered(message, [b"v" * 2_000_000, -1] * 50)
+    dispatch.on_batch_replies(message, [b"v" * 2_000_000, -1] * 50)
     with pytest.raises(HttpError, match="the values have more than"):
         dispatch.next_batch()

@@ -33,7 +33,7 @@ class DurablePair(MigrationPair):
         add_migrating_keys(self.a, 10)
 
     def _start_shard(self, node: ClusteredNode, other: ClusteredNode) -> None:
-        shard = node.cluster.shard
+        shard = node.cluster.durable_shard
 
         def post(receiver: str, message: BusMessage, shard_id: str = "") -> None:
             text = f"{shard_id or shard.shard_id} {encode_message(message)}"
@@ -41,40 +41,40 @@ class DurablePair(MigrationPair):
 
         shard.bus.send = post  # type: ignore[method-assign]
         shard.start()
-        shard.driver.take_over(node.cluster.core.state.myself.slot_mask)
+        shard.driver.force_takeover(node.cluster.core.state.myself.slot_mask)
         commit_log(node)
 
     def establish(self, name: str, first: int, last: int) -> DecodedReply:
-        names = ("SOURCE", self.a.id, "NAME", name, "SHARD", self.a.cluster.shard.shard_id)
+        names = ("SOURCE", self.a.id, "NAME", name, "SHARD", self.a.cluster.durable_shard.shard_id)
         return self.send_syncslots("ESTABLISH", *names, "SLOTSRANGE", first, last)
 
-    def copy(self) -> None:
+    def copy_keys_to_target(self) -> None:
         args = ("SLOTSRANGE", 0, 99, "NODE", self.b.id)
         assert self.a.call("CLUSTER", "MIGRATESLOTS", *args) == "OK"
         self.job = self.a.requested_jobs[-1]
-        self.job.target_shard_id = self.b.cluster.shard.shard_id
+        self.job.target_shard_id = self.b.cluster.durable_shard.shard_id
         assert self.establish(self.job.name, 0, 99) == self.job.target_shard_id.encode()
         self.export = self.a.migration.open_export(self.job)
         self.send_all_chunks()
 
-    def give(self) -> None:
+    def give_slots(self) -> None:
         """Start the handover on the source without holding requests, as happens after a
         failover.
         """
-        assert self.a.machine.parts[DurableHandovers].give(self.job) is None
+        assert self.a.machine.parts[DurableHandovers].hand_over_slots(self.job) is None
 
-    def exchange(self) -> None:
+    def deliver_messages(self) -> None:
         """Make A resend its handover, then deliver all pending messages."""
-        self.a.cluster.shard.tick()
+        self.a.cluster.durable_shard.tick()
         while self._pending_messages:
             sender, receiver, text = self._pending_messages.pop(0)
-            receiver.cluster.shard.bus.receive(sender.id, text.encode())
+            receiver.cluster.durable_shard.bus.receive(sender.id, text.encode())
         self.b.cluster.shard_members.on_tick()
 
-    def finish(self) -> None:
+    def finish_handover(self) -> None:
         for node in (self.a, self.b):
             commit_log(node)
-            self.exchange()
+            self.deliver_messages()
 
     def get_from_both_nodes(self) -> list[DecodedReply]:
         """Return each node's reply to a GET of a migrating key, with any redirect shortened to
@@ -85,29 +85,29 @@ class DurablePair(MigrationPair):
 
 
 def commit_log(node: ClusteredNode) -> None:
-    node.cluster.shard.on_written(node.machine.replication.offset)
+    node.cluster.durable_shard.on_aof_written(node.machine.replication.offset)
 
 
 @pytest.fixture
 def pair() -> DurablePair:
     pair = DurablePair()
-    pair.copy()
+    pair.copy_keys_to_target()
     return pair
 
 
 def test_durable_handover_commits_on_source_before_target_serves_slots(pair: DurablePair) -> None:
     keys = stored_items(pair.a)
     assert pair.get_from_both_nodes() == [b"3", "MOVED"]
-    pair.give()
-    pair.exchange()
+    pair.give_slots()
+    pair.deliver_messages()
     assert pair.get_from_both_nodes() == [SLOT_NOT_SERVED_ERROR, "MOVED"]
     assert not stored_items(pair.b)
     commit_log(pair.a)
-    pair.exchange()
+    pair.deliver_messages()
     assert pair.get_from_both_nodes() == [SLOT_NOT_SERVED_ERROR, "MOVED"]
     assert stored_items(pair.a) == stored_items(pair.b) == keys
     commit_log(pair.b)
-    pair.exchange()
+    pair.deliver_messages()
     assert pair.get_from_both_nodes() == ["MOVED", b"3"]
     assert (stored_items(pair.a), stored_items(pair.b)) == ({}, keys)
     assert pair.job.state is pair.b.last_job(MigrationDirection.IMPORT).state is JobState.SUCCESS
@@ -117,17 +117,17 @@ def test_durable_handover_commits_on_source_before_target_serves_slots(pair: Dur
 
 def test_requests_are_held_during_durable_handover_then_redirected(pair: DurablePair) -> None:
     client = pair.a.connect()
-    assert pair.a.migration.close_slots(pair.job)
-    pair.give()
+    assert pair.a.migration.pause_slot_requests(pair.job)
+    pair.give_slots()
     assert client.send(("GET", migrating_key(3))) == []
-    pair.finish()
+    pair.finish_handover()
     assert str(client.send()[0]).startswith("MOVED")
 
 
 def test_scripts_and_transactions_cannot_write_to_handed_over_slots(pair: DurablePair) -> None:
     client = pair.a.connect()
     assert client.send(("MULTI",), ("SET", migrating_key(3), "late")) == ["OK", "QUEUED"]
-    pair.give()
+    pair.give_slots()
     assert client.call("EXEC") == SLOT_NOT_SERVED_ERROR
     pair.a.call("EVAL", "return redis.call('SET', ARGV[1], 'late')", 0, migrating_key(3))
     assert stored_items(pair.a)[migrating_key(3).encode()] == b"3"
@@ -137,8 +137,8 @@ def test_scripts_and_transactions_cannot_write_to_handed_over_slots(pair: Durabl
 def test_durable_handover_rolls_back_if_target_lost_copied_keys(
     pair: DurablePair, mishap: str
 ) -> None:
-    pair.give()
-    shard = pair.b.cluster.shard
+    pair.give_slots()
+    shard = pair.b.cluster.durable_shard
     if mishap == "lost link":
         pair.b.machine.clients.disconnect(pair.link.session)
     elif mishap == "flushed":
@@ -147,10 +147,10 @@ def test_durable_handover_rolls_back_if_target_lost_copied_keys(
         shard.driver._on_event(SteppedDown(1), None)
         # Like the other members, it keeps the logged keys until the next primary deletes them.
         assert len(stored_items(pair.b)) == 10
-        assert shard.config is not None
-        shard.driver.take_over(shard.config.slots)
+        assert shard.latest_shard_record is not None
+        shard.driver.force_takeover(shard.latest_shard_record.slots)
         commit_log(pair.b)
-    pair.finish()
+    pair.finish_handover()
     assert pair.get_from_both_nodes() == [b"3", "MOVED"]
     assert (len(stored_items(pair.a)), stored_items(pair.b)) == (10, {})
     assert pair.job.state is JobState.FAILED
@@ -160,23 +160,23 @@ def test_durable_handover_rolls_back_if_target_lost_copied_keys(
 def test_new_primary_keeps_keys_of_handover_that_target_may_decline(
     pair: DurablePair,
 ) -> None:
-    pair.give()
-    shard = pair.a.cluster.shard
-    assert shard.config is not None
-    shard.driver.take_over(shard.config.slots)
+    pair.give_slots()
+    shard = pair.a.cluster.durable_shard
+    assert shard.latest_shard_record is not None
+    shard.driver.force_takeover(shard.latest_shard_record.slots)
     pair.b.machine.clients.disconnect(pair.link.session)
-    pair.finish()
+    pair.finish_handover()
     assert pair.get_from_both_nodes() == [b"3", "MOVED"]
     assert len(stored_items(pair.a)) == 10
 
 
 def test_gossip_neither_deletes_keys_nor_restores_slots_during_handover(pair: DurablePair) -> None:
-    pair.give()
-    pair.a.cluster._delete_keys(mask_to_bitmap(0b111))
+    pair.give_slots()
+    pair.a.cluster._delete_keys_in_slots(mask_to_bitmap(0b111))
     assert len(stored_items(pair.a)) == 10
     # The job is lost, as after a failover, while gossip still reports A as the owner of the slots.
     pair.a.migration.on_demoted()
-    pair.finish()
+    pair.finish_handover()
     commit_log(pair.a)
     pair.a.cluster.shard_members.on_tick()
     assert pair.get_from_both_nodes() == [SLOT_NOT_SERVED_ERROR, b"3"]
@@ -186,7 +186,7 @@ def test_gossip_neither_deletes_keys_nor_restores_slots_during_handover(pair: Du
 def test_durable_shard_refuses_import_of_own_slots_despite_gossip() -> None:
     pair = DurablePair()
     assert pair.b.call("SET", "foo", "value") == "OK"
-    pair.b.cluster.view.table.assign_all([12_182], pair.a.id)
+    pair.b.cluster.routing_state.table.assign_all([12_182], pair.a.id)
     assert "does not agree" in str(pair.establish("c" * 40, 12_182, 12_182))
     assert stored_items(pair.b) == {b"foo": b"value"}
 
@@ -212,5 +212,5 @@ def test_addslots_on_durable_shard_accepts_only_unowned_slots() -> None:
     assert pair.b.call("CLUSTER", "DELSLOTS", 0) == "OK"
     assert pair.b.call("CLUSTER", "ADDSLOTS", 0) == "OK"
     cluster.shard_members.on_tick()
-    assert cluster.shard.config is not None
-    assert cluster.shard.config.slots & 0b11 == 0b01
+    assert cluster.durable_shard.latest_shard_record is not None
+    assert cluster.durable_shard.latest_shard_record.slots & 0b11 == 0b01

@@ -11,7 +11,7 @@ from clustrio.gossip import commands as ask
 from clustrio.node.dispatch.context import NodeContext
 from clustrio.node.dispatch.holds import RequestHolds
 from clustrio.node.migration.coordinator import JobEndedError
-from clustrio.node.migration.exports import PIECE_KEYS
+from clustrio.node.migration.exports import CHUNK_KEYS_MAX
 from clustrio.node.migration.jobs import JobState, MigrationDirection
 from clustrio.node.persistence.status import AOF_BUFFER_MAX_BYTES
 
@@ -51,7 +51,7 @@ def test_slot_migration_moves_all_keys_and_hides_them_until_handover() -> None:
     pair = MigrationPair()
     add_migrating_keys(pair.a, 30)
     before = stored_items(pair.a)
-    pair.begin()
+    pair.start_offset()
     assert_imported_keys_hidden(pair)
     pair.send_all_chunks()
     assert_imported_keys_hidden(pair)
@@ -67,14 +67,14 @@ def test_slot_migration_moves_all_keys_and_hides_them_until_handover() -> None:
         JobState.SUCCESS,
         JobState.SUCCESS,
     )
-    assert not pair.a.machine.keyspace.staged_databases
-    assert not pair.b.machine.keyspace.staged_databases
+    assert not pair.a.machine.keyspace.import_staging_databases
+    assert not pair.b.machine.keyspace.import_staging_databases
 
 
 def test_migration_target_syncs_aof_before_taking_slots() -> None:
     pair = MigrationPair()
-    pair.begin()
-    table = pair.b.cluster.view.table
+    pair.start_offset()
+    table = pair.b.cluster.routing_state.table
     owners: list[str | None] = []
 
     def sync_aof() -> bool:
@@ -126,11 +126,11 @@ def test_writes_during_slot_migration_reach_target(seed: int) -> None:
 
     for _ in range(100):
         write()
-    pair.begin()
+    pair.start_offset()
     export = pair.export
     while not export.has_read_all_slots:
         # Keep the chunks small: once the time budget is used up, a chunk ends after its first key.
-        export._context.timer = lambda: rng.randrange(3_000_000)
+        export._context.timer_ns = lambda: rng.randrange(3_000_000)
         pair.send_chunk()
         write()
     for _ in range(200):
@@ -140,7 +140,7 @@ def test_writes_during_slot_migration_reach_target(seed: int) -> None:
     names = sorted(name.decode() for name in stored_items(pair.a))
     digests = pair.a.call("DEBUG", "DIGEST-VALUE", *names)
     expire_times = [pair.a.call("PEXPIRETIME", name) for name in names]
-    export._context.timer = lambda: 0
+    export._context.timer_ns = lambda: 0
     pair.hand_over()
     assert sorted(name.decode() for name in stored_items(pair.b)) == names
     assert pair.b.call("DEBUG", "DIGEST-VALUE", *names) == digests
@@ -152,7 +152,7 @@ def test_requests_for_migrating_slots_wait_only_during_handover() -> None:
     pair = pair_with_keys_sent()
     reader, writer, other, script = (pair.a.connect() for _ in range(4))
     epoch = pair.send_syncslots("PREPARE")
-    pair.a.migration.close_slots(pair.job)
+    pair.a.migration.pause_slot_requests(pair.job)
     assert reader.send(("GET", migrating_key(0))) == []
     assert writer.send(("SET", migrating_key(1), "new"), ("PING",)) == []
     assert script.send(("FLUSHALL",)) == []
@@ -162,9 +162,9 @@ def test_requests_for_migrating_slots_wait_only_during_handover() -> None:
     assert pair.send_syncslots("FINISH", epoch) == "OK"
     pair.a.migration.complete_export(pair.job)
     for client in (reader, writer):
-        reply = pair.a.machine.proceed(client.session)
+        reply = pair.a.machine.run_backlog(client.session)
         assert reply.startswith(b"-MOVED ")
-    assert pair.a.machine.gate.postpone is None
+    assert pair.a.machine.gate.postpone_check is None
 
 
 JOB_ABORT_CASES = {
@@ -188,20 +188,20 @@ def test_aborted_slot_migration_leaves_source_unchanged(name: str, is_closed: bo
     if is_closed:
         if name == "flush of the source":
             return  # It has to wait.
-        pair.a.migration.close_slots(pair.job)
+        pair.a.migration.pause_slot_requests(pair.job)
     stops: list[bool] = []
-    pair.job.stop = lambda: stops.append(True)
+    pair.job.stop_callback = lambda: stops.append(True)
     action, state = JOB_ABORT_CASES[name]
     action(pair)  # type: ignore[no-untyped-call]
     assert pair.job.state is state
     assert stops == [True]
     assert not pair.a.machine.parts[RequestHolds].is_active
-    assert pair.a.machine.gate.postpone is None
+    assert pair.a.machine.gate.postpone_check is None
     assert pair.export not in pair.a.machine.keyspace.effects.consumers
     # When the connection closes, the target discards the imported keys.
     pair.b.machine.clients.disconnect(pair.link.session)
     assert pair.b.last_job(MigrationDirection.IMPORT).state is JobState.FAILED
-    assert not pair.b.machine.keyspace.staged_databases
+    assert not pair.b.machine.keyspace.import_staging_databases
     assert pair.b.call("DBSIZE") == 0
     if name != "flush of the source":
         assert len(stored_items(pair.a)) == 10
@@ -215,29 +215,29 @@ def test_flushed_migration_target_does_not_take_slots(command: str) -> None:
     assert pair.b.call(command) == "OK"
     assert "flushed" in str(pair.send_syncslots("FINISH", epoch))
     assert pair.b.last_job(MigrationDirection.IMPORT).state is JobState.FAILED
-    assert pair.b.cluster.view.table.owner(0) == pair.a.id
+    assert pair.b.cluster.routing_state.table.owner(0) == pair.a.id
     assert pair.b.machine.keyspace.effects.consumers == [pair.b]
 
 
 def test_demoting_migration_target_ends_its_import() -> None:
     pair = MigrationPair()
     add_migrating_keys(pair.a, 10)
-    pair.begin()
+    pair.start_offset()
     pair.b.migration.on_demoted()
     assert pair.send_syncslots("KEYS", "a", 0, "") == Failure("ERR No such slot migration job")
-    assert pair.link.session.close_after_reply
+    assert pair.link.session.closes_after_reply
 
 
 def test_steps_of_canceled_slot_migration_raise_error() -> None:
     """The cancellation and the target's reply may arrive at the same time."""
     pair = MigrationPair()
-    pair.begin()
+    pair.start_offset()
     pair.a.call("CLUSTER", "CANCELSLOTMIGRATIONS", "ALL")
     migration = pair.a.migration
     for step in (
-        lambda: migration.advance_job(pair.job, JobState.SNAPSHOTTING),
+        lambda: migration.set_active_job_state(pair.job, JobState.SNAPSHOTTING),
         lambda: migration.open_export(pair.job),
-        lambda: migration.close_slots(pair.job),
+        lambda: migration.pause_slot_requests(pair.job),
         lambda: migration.grant_handover(pair.job, 5000),
     ):
         with pytest.raises(JobEndedError):
@@ -250,9 +250,9 @@ def test_steps_of_canceled_slot_migration_raise_error() -> None:
 def test_slot_migration_cannot_be_canceled_after_handover_is_granted() -> None:
     pair = MigrationPair()
     add_migrating_keys(pair.a, 10)
-    pair.begin()
+    pair.start_offset()
     epoch = pair.send_syncslots("PREPARE")
-    pair.a.migration.close_slots(pair.job)
+    pair.a.migration.pause_slot_requests(pair.job)
     pair.send_all_chunks()
     pair.a.migration.grant_handover(pair.job, 5000)
     assert pair.a.call("CLUSTER", "CANCELSLOTMIGRATIONS", "ALL") == "OK"
@@ -264,7 +264,7 @@ def test_slot_migration_cannot_be_canceled_after_handover_is_granted() -> None:
 
 def test_migration_succeeds_if_gossip_reports_new_owner_before_target_replies() -> None:
     pair = pair_with_keys_sent()
-    pair.a.migration.close_slots(pair.job)
+    pair.a.migration.pause_slot_requests(pair.job)
     pair.a.migration.grant_handover(pair.job, 5000)
     pair.a.cluster._on_slots_moved(list(range(100)), pair.b.id)
     assert pair.job.state is JobState.SUCCESS
@@ -292,7 +292,7 @@ def test_syncslots_status_reports_success_of_finished_import() -> None:
 
 def test_migration_target_syncs_new_config_epoch_to_disk_on_finish() -> None:
     pair = MigrationPair()
-    pair.begin()
+    pair.start_offset()
     epoch = pair.send_syncslots("PREPARE")
     pair.b.bus.saved.clear()
     assert pair.send_syncslots("FINISH", epoch) == "OK"
@@ -303,18 +303,18 @@ def test_migration_target_syncs_new_config_epoch_to_disk_on_finish() -> None:
 
 def test_migration_source_does_not_bump_epoch_during_handover() -> None:
     pair = MigrationPair()
-    pair.begin()
+    pair.start_offset()
     epoch = pair.send_syncslots("PREPARE")
-    pair.a.migration.close_slots(pair.job)
+    pair.a.migration.pause_slot_requests(pair.job)
     pair.a.migration.grant_handover(pair.job, 5000)
     before = pair.a.cluster.core.state.myself.config_epoch
-    pair.a.cluster.command(ask.BumpEpoch())
+    pair.a.cluster.run_command(ask.BumpEpoch())
     assert pair.a.cluster.core.state.myself.config_epoch == before
     pair.send_syncslots("FINISH", epoch)
     pair.a.migration.complete_export(pair.job)
-    pair.a.cluster.command(ask.BumpEpoch())
+    pair.a.cluster.run_command(ask.BumpEpoch())
     assert pair.a.cluster.core.state.myself.config_epoch > before
-    assert pair.a.cluster.view.table.owner(5) == pair.b.id
+    assert pair.a.cluster.routing_state.table.owner(5) == pair.b.id
 
 
 def test_drop_foreign_keys_deletes_only_keys_of_unowned_slots() -> None:
@@ -322,7 +322,7 @@ def test_drop_foreign_keys_deletes_only_keys_of_unowned_slots() -> None:
     database = pair.b.machine.keyspace.database(0)
     database.set(migrating_key(0).encode(), b"left over")
     database.set(b"{foo}", b"ours")
-    assert pair.b.cluster.view.table.owner(database.slot_of(b"{foo}")) == pair.b.id
+    assert pair.b.cluster.routing_state.table.owner(database.slot_of(b"{foo}")) == pair.b.id
     pair.b.cluster.drop_foreign_keys()
     assert set(stored_items(pair.b)) == {b"{foo}"}
 
@@ -332,7 +332,7 @@ def test_drop_foreign_keys_deletes_only_keys_of_unowned_slots() -> None:
 
 def test_second_migration_of_same_slot_is_rejected() -> None:
     pair = MigrationPair()
-    pair.begin()
+    pair.start_offset()
     args = ("SLOTSRANGE", 99, 100, "NODE", pair.b.id)
     assert pair.a.call("CLUSTER", "MIGRATESLOTS", *args) == Failure(
         "ERR I am already migrating slot 99."
@@ -346,7 +346,7 @@ def test_second_migration_of_same_slot_is_rejected() -> None:
 
 def test_slot_import_fails_on_key_outside_its_slots() -> None:
     pair = MigrationPair()
-    pair.begin()
+    pair.start_offset()
     reply = pair.send_syncslots("KEYS", "{foo}", 0, "x")
     assert reply == Failure("ERR A key is outside the slots of this migration")
     assert pair.b.last_job(MigrationDirection.IMPORT).state is JobState.FAILED
@@ -354,18 +354,18 @@ def test_slot_import_fails_on_key_outside_its_slots() -> None:
 
 def test_slot_import_fails_on_corrupt_payload() -> None:
     pair = MigrationPair()
-    pair.begin()
+    pair.start_offset()
     assert pair.send_syncslots("KEYS", migrating_key(0), 0, "nonsense") == Failure(
         "ERR The payload of a key is corrupt"
     )
-    assert not pair.b.machine.keyspace.staged_databases
+    assert not pair.b.machine.keyspace.import_staging_databases
 
 
 def test_slot_export_sends_all_keys_even_if_always_over_time_budget() -> None:
     pair = MigrationPair()
     for number in range(20):
         pair.a.call("SET", migrating_key(number), "x")
-    pair.begin()
+    pair.start_offset()
     now_ns = 0
 
     def late() -> int:
@@ -374,23 +374,23 @@ def test_slot_export_sends_all_keys_even_if_always_over_time_budget() -> None:
         now_ns += 1_000_000
         return now_ns
 
-    pair.a.machine.parts[NodeContext].timer = late
+    pair.a.machine.parts[NodeContext].timer_ns = late
     pair.hand_over()
     assert pair.b.call("DBSIZE") == 20
 
 
 def test_slot_export_chunks_are_bounded_in_keys_and_bytes() -> None:
     pair = MigrationPair()
-    pair.a.machine.parts[NodeContext].timer = lambda: 0
+    pair.a.machine.parts[NodeContext].timer_ns = lambda: 0
     add_migrating_keys(pair.a, 200)
     for number in range(200, 240):
         pair.a.call("SET", migrating_key(number), "x" * 3000)
-    pair.begin()
+    pair.start_offset()
     chunks: list[list[bytes]] = []
     while chunk := pair.export.next_chunk():
         chunks.append(chunk)
     assert sum(map(len, chunks)) == 240 * 3
-    assert max(map(len, chunks)) == PIECE_KEYS * 3
+    assert max(map(len, chunks)) == CHUNK_KEYS_MAX * 3
     assert max(sum(map(len, chunk)) for chunk in chunks) < 20_000
 
 
@@ -400,7 +400,7 @@ def test_slot_export_of_many_changed_keys_is_not_quadratic() -> None:
     quadratic cost.
     """
     pair = MigrationPair()
-    pair.begin()
+    pair.start_offset()
     assert not pair.send_chunk()
     args = (arg for number in range(100_000) for arg in (f"{{{TAGS[0]}}}{number}", "x"))
     assert pair.a.call("MSET", *args) == "OK"
@@ -418,7 +418,7 @@ def test_slot_import_fails_when_target_is_out_of_memory() -> None:
         pair.a.call("SET", migrating_key(number), "x" * 2000)
     for number in range(20):
         pair.b.call("SET", f"{{foo}}{number}", "x" * 2000)
-    pair.begin()
+    pair.start_offset()
     args: list[bytes] = []
     while chunk := pair.export.next_chunk():
         args += chunk
@@ -431,7 +431,7 @@ def test_slot_import_fails_when_target_is_out_of_memory() -> None:
 
 def test_slot_import_fails_when_target_aof_buffer_is_full() -> None:
     pair = MigrationPair()
-    pair.begin()
+    pair.start_offset()
     pair.b.machine.persistence.aof_write_error = "No space left on device"
     pair.b.tick()
     assert not pair.b.last_job(MigrationDirection.IMPORT).has_ended
@@ -453,7 +453,7 @@ def test_cluster_info_counts_active_migrations_and_slot_trims() -> None:
     add_migrating_keys(pair.a, 10)
     assert not any(migration_stats(pair).values())
     pair.a.set_effect_recording(True)
-    pair.begin()
+    pair.start_offset()
     assert (
         migration_stats(pair)["active_tasks"]
         == migration_stats(pair, of_target=True)["active_tasks"]
@@ -472,11 +472,11 @@ def test_cluster_info_counts_active_migrations_and_slot_trims() -> None:
 
 def test_slot_import_does_not_time_out_while_large_value_arrives_slowly() -> None:
     pair = MigrationPair()
-    pair.begin()
+    pair.start_offset()
     job, target = pair.b.last_job(MigrationDirection.IMPORT), pair.b.machine
     start = b"*4\r\n$7\r\nCLUSTER\r\n$9\r\nSYNCSLOTS\r\n$4\r\nKEYS\r\n$9999\r\n"
     for data in (start, b"x", b"x"):
-        target.receive(pair.link.session, data)
+        target.process_input(pair.link.session, data)
         pair.b.advance(40_000)
         pair.b.migration.on_tick()
         assert not job.has_ended
@@ -489,7 +489,7 @@ def test_slot_import_is_exempt_from_maxmemory_clients() -> None:
     pair = MigrationPair()
     pair.a.call("SET", migrating_key(0), Random(1).randbytes(100_000))
     before = stored_items(pair.a)
-    pair.begin()
+    pair.start_offset()
     pair.b.call("CLIENT", "NO-EVICT", "ON")
     pair.b.call("CONFIG", "SET", "maxmemory-clients", 1000)
     pair.send_all_chunks()

@@ -53,13 +53,13 @@ def test_import_from_valkey_applies_commands_to_hidden_keys_then_takes_slots() -
     batches = pair.b.take_batches()
     propagated = [list(command.args) for batch in batches for command in batch.commands]
     assert propagated == [[str(arg).encode() for arg in command] for command in commands[1:]]
-    assert not any(batch.events or batch.touched for batch in batches)
+    assert not any(batch.events or batch.touched_keys for batch in batches)
     assert send_syncslots_steps(pair, "SNAPSHOT-EOF") == [b"REQUEST-PAUSE"]
     pair.link.send(("APPEND", migrating_key(0), "w"))
     assert send_syncslots_steps(pair, "PAUSED") == [b"REQUEST-FAILOVER"]
     assert send_syncslots_steps(pair, "FAILOVER-GRANTED") == []
     assert import_state(pair) is JobState.SUCCESS
-    assert pair.b.cluster.view.table.owner(0) == pair.b.id
+    assert pair.b.cluster.routing_state.table.owner(0) == pair.b.id
     assert pair.b.call("GET", migrating_key(0)) == b"vw"
     assert pair.b.call("LRANGE", migrating_key(1), 0, -1) == [b"2", b"3"]
     assert pair.b.call("HPEXPIRETIME", migrating_key(2), "FIELDS", 2, "f", "g") == [
@@ -67,7 +67,7 @@ def test_import_from_valkey_applies_commands_to_hidden_keys_then_takes_slots() -
         -1,
     ]
     assert pair.b.call("DBSIZE") == 3
-    assert pair.link.session.close_now
+    assert pair.link.session.is_closing_now
 
 
 @pytest.mark.parametrize(
@@ -96,13 +96,13 @@ def test_import_from_valkey_fails_on_unexpected_command(words: tuple[CommandArg,
     pair.b.call("SET", "own", "v")
     start_valkey_import(pair)
     pair.link.send(("SET", migrating_key(1), "v"))
-    pair.link.receive(words)
+    pair.link.send_undecoded(words)
     assert import_state(pair) is JobState.FAILED
-    assert pair.link.session.close_now
+    assert pair.link.session.is_closing_now
     assert pair.link.send(("SET", migrating_key(2), "v")) == []
-    assert not pair.b.machine.keyspace.staged_databases
+    assert not pair.b.machine.keyspace.import_staging_databases
     assert pair.b.call("DBSIZE") == len(stored_items(pair.b))
-    assert pair.b.cluster.view.table.owner(0) == pair.a.id
+    assert pair.b.cluster.routing_state.table.owner(0) == pair.a.id
 
 
 def test_import_from_valkey_sends_ack_every_second() -> None:
@@ -142,13 +142,13 @@ def test_export_to_silent_valkey_target_reclaims_slots_with_higher_epoch() -> No
     assert pair.a.call("CLUSTER", "MIGRATESLOTS", *args) == "OK"
     job = pair.a.requested_jobs[-1]
     pair.a.migration.open_export(job, RdbDialect.VALKEY)
-    assert pair.a.migration.close_slots(job)
+    assert pair.a.migration.pause_slot_requests(job)
     pair.a.migration.grant_handover(job, 5000)
     # If the target took the slots, it used the next epoch.
     state = pair.a.cluster.core.state
     target_epoch = state.current_epoch + 1
-    pair.a.migration.start_reclaiming(job, job.epoch)
-    assert pair.a.migration.reclaim_slots(job) is None
+    pair.a.migration.choose_reclaim_epoch(job, job.handover_epoch)
+    assert pair.a.migration.reclaim_unconfirmed_slots(job) is None
     assert state.myself.config_epoch > target_epoch
     assert job.state is JobState.FAILED
     assert pair.a.call("GET", migrating_key(1)) == b"1"
@@ -164,7 +164,7 @@ def test_slot_import_throttles_source_while_compression_is_behind(
         start_valkey_import(pair)
         request, replies = ("SET", migrating_key(0), value), []
     else:
-        pair.begin()
+        pair.start_offset()
         request, replies = ("CLUSTER", "SYNCSLOTS", "KEYS", migrating_key(0), "=", value), ["OK"]
     assert pair.link.send(request) == replies
     monkeypatch.setattr(Compression, "is_behind", True)

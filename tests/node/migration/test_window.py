@@ -24,7 +24,7 @@ def simulate_in_flight_counts(
         while len(in_flight) * CHUNK_BYTES > window.limit_bytes:
             sent_s, answered_s = in_flight.popleft()
             now_s = max(now_s, answered_s)
-            window.on_answer(CHUNK_BYTES, now_s - sent_s)
+            window.on_chunk_acked(CHUNK_BYTES, now_s - sent_s)
         target_free_s = max(target_free_s, now_s + round_trip_s / 2) + work_s
         in_flight.append((now_s, target_free_s + round_trip_s / 2))
         seen.append(len(in_flight))
@@ -56,7 +56,7 @@ def test_send_window_does_not_mistake_lasting_latency_rise_for_queuing() -> None
 @pytest.mark.parametrize("took_s", [0.0, 1.0])
 def test_send_window_stays_between_zero_and_maximum(took_s: float) -> None:
     window = SendWindow()
-    window.on_answer(CHUNK_BYTES, 0.001)
+    window.on_chunk_acked(CHUNK_BYTES, 0.001)
     for _ in range(100):
-        window.on_answer(CHUNK_BYTES, took_s)
+        window.on_chunk_acked(CHUNK_BYTES, took_s)
         assert 0 <= window.limit_bytes <= MAX_WINDOW_BYTES

@@ -17,7 +17,7 @@ def node_with_aof_buffer() -> tuple[MemoryNode, AofBuffer]:
 
 
 def take_logged_commands(buffer: AofBuffer) -> list[bytes]:
-    return [b" ".join(each) for each in AofReader().feed(b"".join(buffer.take()))]
+    return [b" ".join(each) for each in AofReader().feed(b"".join(buffer.drain()))]
 
 
 def test_aof_buffer_writes_select_on_each_database_change() -> None:
@@ -65,7 +65,7 @@ def test_new_aof_file_starts_with_select() -> None:
     node, buffer = node_with_aof_buffer()
     node.call("SET", "a", 1)
     node.call("SET", "a", 2)
-    buffer.take()
+    buffer.drain()
     buffer.start_file()
     node.call("SET", "a", 3)
     assert take_logged_commands(buffer) == [b"SELECT 0", b"SET a 3"]
@@ -75,10 +75,10 @@ def test_aof_buffer_writes_timestamps_as_soon_as_they_are_enabled() -> None:
     node, buffer = node_with_aof_buffer()
     node.call("SET", "a", 1)
     node.call("SET", "a", 2)
-    buffer.take()
-    buffer.has_timestamps = True
+    buffer.drain()
+    buffer.writes_timestamps = True
     node.call("SET", "a", 3)
-    assert b"".join(buffer.take()).startswith(b"#TS:%d\r\n" % (START_MS // 1000))
+    assert b"".join(buffer.drain()).startswith(b"#TS:%d\r\n" % (START_MS // 1000))
 
 
 def test_second_aof_buffer_gets_all_writes_after_it_is_attached() -> None:
@@ -101,8 +101,8 @@ def test_aof_buffer_position_counts_flushed_and_pending_bytes() -> None:
     node, buffer = node_with_aof_buffer()
     node.call("SET", "a", 1)
     node.call("SET", "a", 2)
-    taken = len(b"".join(buffer.take()))
-    assert buffer.position == buffer.taken_bytes == taken
+    taken = len(b"".join(buffer.drain()))
+    assert buffer.total_appended_bytes == buffer.total_drained_bytes == taken
     node.call("SET", "a", 3)
-    assert buffer.position == taken + buffer.size_bytes
+    assert buffer.total_appended_bytes == taken + buffer.size_bytes
     assert not buffer.is_empty

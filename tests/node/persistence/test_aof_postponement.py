@@ -4,8 +4,8 @@ for a limited time.
 
 from clustrio.node.persistence.aof_postponement import (
     BLOCKED_WRITE_THRESHOLD_MS,
-    POSTPONE_PERIOD_S,
-    POSTPONED_MAX_S,
+    KEEP_POSTPONING_FOR_S,
+    WRITE_DELAY_MAX_S,
     AofWritePostponer,
 )
 
@@ -16,14 +16,14 @@ def test_aof_writes_are_postponed_only_after_slow_write_and_for_limited_time() -
     machine = MemoryNode().machine
     postponement = AofWritePostponer(machine.persistence, machine.log)
     assert not postponement.should_postpone(0.0)
-    postponement.on_write(BLOCKED_WRITE_THRESHOLD_MS - 1, 0.0)
+    postponement.record_write_during_fsync(BLOCKED_WRITE_THRESHOLD_MS - 1, 0.0)
     assert not postponement.should_postpone(0.0)
-    postponement.on_write(BLOCKED_WRITE_THRESHOLD_MS, 1.0)
+    postponement.record_write_during_fsync(BLOCKED_WRITE_THRESHOLD_MS, 1.0)
     assert postponement.should_postpone(1.0)
-    assert postponement.should_postpone(0.9 + POSTPONED_MAX_S)
+    assert postponement.should_postpone(0.9 + WRITE_DELAY_MAX_S)
     assert machine.persistence.delayed_fsyncs == 0
-    assert not postponement.should_postpone(1.0 + POSTPONED_MAX_S)
+    assert not postponement.should_postpone(1.0 + WRITE_DELAY_MAX_S)
     assert machine.persistence.delayed_fsyncs == 1
-    postponement.end()
-    assert postponement.should_postpone(0.9 + POSTPONE_PERIOD_S)
-    assert not postponement.should_postpone(1.0 + POSTPONE_PERIOD_S)
+    postponement.on_postponed_data_written()
+    assert postponement.should_postpone(0.9 + KEEP_POSTPONING_FOR_S)
+    assert not postponement.should_postpone(1.0 + KEEP_POSTPONING_FOR_S)

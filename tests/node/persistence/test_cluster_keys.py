@@ -26,7 +26,7 @@ def restarted_cluster_node() -> tuple[MemoryNode, Cluster]:
     )
     node = MemoryNode(cluster_enabled="yes")
     machine = node.machine
-    cluster = machine.join(SilentBus(), decode_nodes_conf(text.encode()))
+    cluster = machine.enable_cluster_mode(SilentBus(), decode_nodes_conf(text.encode()))
     for key in (UNASSIGNED_SLOT_KEY, OWN_SLOT_KEY, FOREIGN_SLOT_KEY):
         machine.keyspace.database(0).set(key, b"value")
     return node, cluster
@@ -46,15 +46,15 @@ def test_loaded_keys_of_foreign_slots_are_kept_unless_node_wrote_the_rdb(
     node, cluster = restarted_cluster_node()
     machine = node.machine
     cluster.reconcile_loaded_keys(facts)
-    table = cluster.view.table
+    table = cluster.routing_state.table
     assert table.owner(key_slot(UNASSIGNED_SLOT_KEY)) == MY_ID
     assert table.importing == ({key_slot(FOREIGN_SLOT_KEY): OTHER_ID} if is_kept else {})
     assert table.owner(key_slot(FOREIGN_SLOT_KEY)) == OTHER_ID
     # The cluster has been healthy for a long time.
-    cluster.view.is_healthy = True
+    cluster.routing_state.is_healthy = True
     machine.clock.monotonic_ms += 10_000
     cluster.drop_foreign_keys()
-    cluster.trimmer.flush({key_slot(FOREIGN_SLOT_KEY)})
+    cluster.trimmer.propagate_pending({key_slot(FOREIGN_SLOT_KEY)})
     assert machine.keyspace.database(0).exists(FOREIGN_SLOT_KEY) == is_kept
     assert machine.keyspace.database(0).exists(OWN_SLOT_KEY)
     assert machine.keyspace.database(0).exists(UNASSIGNED_SLOT_KEY)

@@ -94,7 +94,7 @@ def test_replayed_writes_do_not_resurrect_expired_keys() -> None:
 
 def test_loading_node_rejects_data_commands_and_reports_progress() -> None:
     node = MemoryNode()
-    node.machine.loading.begin(1000, "dump.rdb")
+    node.machine.loading.start_offset(1000, "dump.rdb")
     node.machine.loading.add_loaded_bytes(250)
     assert str(node.call("GET", "a")).startswith("LOADING")
     info = node.call("INFO", "persistence").decode()
@@ -109,7 +109,7 @@ def test_async_loading_serves_existing_data_but_rejects_reconfiguration() -> Non
     node = MemoryNode()
     node.call("SET", "a", "1")
     loading = Failure("LOADING Redis is loading the dataset in memory")
-    node.machine.loading.start_async(100)
+    node.machine.loading.begin_async_loading(100)
     assert node.call("GET", "a") == b"1"
     assert node.call("REPLICAOF", "NO", "ONE") == loading
     assert node.call("CONFIG", "SET", "appendonly", "yes") == loading
@@ -125,19 +125,19 @@ def test_aof_contains_writes_transactions_and_one_timestamp_per_second() -> None
     node.call("SET", "a", "1")
     node.call("GET", "a")
     node.send(("MULTI",), ("INCR", "a"), ("INCR", "a"), ("EXEC",))
-    data = b"".join(feed.take())
+    data = b"".join(feed.drain())
     commands = AofReader().feed(data)
     assert [b" ".join(each) for each in commands] == [
         *(b"SELECT 0", b"SET a 1", b"MULTI", b"INCR a", b"INCR a", b"EXEC")
     ]
     assert not feed.size_bytes
     feed.start_file()
-    feed.has_timestamps = True
+    feed.writes_timestamps = True
     node.call("SET", "a", "2")
     node.call("SET", "a", "3")
     node.advance(1000)
     node.call("SET", "a", "4")
-    lines = b"".join(feed.take()).split(b"\r\n")
+    lines = b"".join(feed.drain()).split(b"\r\n")
     assert lines.count(b"#TS:%d" % (START_MS // 1000)) == 1
     assert lines.count(b"#TS:%d" % (START_MS // 1000 + 1)) == 1
     assert b"SELECT" in lines

@@ -22,7 +22,7 @@ from clustrio.node.formats.rdb import (
     SnapshotReader,
 )
 from clustrio.node.formats.rewriting import encode_dataset_as_commands
-from clustrio.node.persistence.snapshot import UNREAD_BYTES_MAX, Snapshot
+from clustrio.node.persistence.snapshot import SPOOL_UNREAD_BYTES_MAX, Snapshot
 from clustrio.node.persistence.spool import MEMORY_LIMIT_BYTES, Spool
 
 from ...support.memory_node import (
@@ -42,7 +42,7 @@ def node() -> MemoryNode:
 
 
 def start_snapshot(node: MemoryNode, *, compress: bool = True) -> Snapshot:
-    return node.machine.snapshots.begin(RdbLayout(RdbMetadata(), compress=compress), tuple)
+    return node.machine.snapshots.start_offset(RdbLayout(RdbMetadata(), compress=compress), tuple)
 
 
 def finish_and_digest(snapshot: Snapshot) -> bytes:
@@ -51,10 +51,10 @@ def finish_and_digest(snapshot: Snapshot) -> bytes:
     """
     keyspace = MemoryNode().machine.keyspace
     reader = SnapshotReader(ReadOptions(), KeyspaceSink(keyspace, now_ms=0, drop_expired=False))
-    while not snapshot.is_complete:
+    while not snapshot.is_fully_read:
         assert snapshot.failure is None
         snapshot.step()
-        reader.feed(snapshot.take())
+        reader.feed(snapshot.take_ready_bytes())
     reader.finish()
     return data_digest(keyspace)
 
@@ -70,7 +70,7 @@ def test_snapshot_blocks_only_client_that_modifies_large_value(node: MemoryNode,
     while writer.session.wait is not None:
         steps += snapshot.step()
     assert steps > 2
-    assert decode_replies(node.machine.proceed(writer.session))[1] == "PONG"
+    assert decode_replies(node.machine.run_backlog(writer.session))[1] == "PONG"
     assert finish_and_digest(snapshot) == before
 
 
@@ -79,7 +79,7 @@ def test_aborting_snapshot_releases_waiting_client(node: MemoryNode) -> None:
     snapshot = start_snapshot(node)
     assert node.send(["LPOP", "large"]) == []
     snapshot.abort()
-    assert decode_replies(node.machine.proceed(node.session)) == [_ELEMENTS[0]]
+    assert decode_replies(node.machine.run_backlog(node.session)) == [_ELEMENTS[0]]
 
 
 _LPOP_SCRIPT = "return redis.call('LPOP', KEYS[1])"
@@ -113,7 +113,7 @@ def test_transactions_and_scripts_wait_for_snapshot_of_declared_keys(
     assert node.call("LLEN", "large") == len(_ELEMENTS)
     while writer.session.wait is not None:
         snapshot.step()
-    assert _ELEMENTS[0] in node.machine.proceed(writer.session)
+    assert _ELEMENTS[0] in node.machine.run_backlog(writer.session)
     assert node.call("LLEN", "large") == len(_ELEMENTS) - 1
     assert finish_and_digest(snapshot) == before
 
@@ -131,14 +131,14 @@ def test_exec_waiting_for_snapshot_fails_if_watched_key_changes(node: MemoryNode
     node.call("SET", "watched", 2)
     while writer.session.wait is not None:
         snapshot.step()
-    assert decode_replies(node.machine.proceed(writer.session)) == [None]
+    assert decode_replies(node.machine.run_backlog(writer.session)) == [None]
     assert node.call("LLEN", "large") == len(_ELEMENTS)
 
 
 def test_waiting_transaction_runs_if_snapshot_is_aborted(node: MemoryNode) -> None:
     snapshot, writer = _waiting_transaction(node)
     snapshot.abort()
-    assert decode_replies(node.machine.proceed(writer.session)) == [[_ELEMENTS[0]]]
+    assert decode_replies(node.machine.run_backlog(writer.session)) == [[_ELEMENTS[0]]]
 
 
 def test_exec_waiting_for_snapshot_aborts_if_node_becomes_replica(node: MemoryNode) -> None:
@@ -146,7 +146,7 @@ def test_exec_waiting_for_snapshot_aborts_if_node_becomes_replica(node: MemoryNo
     node.call("REPLICAOF", "127.0.0.1", 1)
     while writer.session.wait is not None:
         snapshot.step()
-    assert node.machine.proceed(writer.session).startswith(b"-EXECABORT")
+    assert node.machine.run_backlog(writer.session).startswith(b"-EXECABORT")
     assert node.call("LLEN", "large") == len(_ELEMENTS)
 
 
@@ -210,14 +210,14 @@ def test_snapshot_preserves_and_compresses_long_strings_changed_during_save(
 
 
 def test_snapshot_spills_old_values_out_of_memory_for_slow_reader(node: MemoryNode) -> None:
-    node.machine.snapshots.connect(lambda block: lambda: block)
+    node.machine.snapshots.set_spill_function(lambda block: lambda: block)
     for number in range(600):
         node.call("SET", number, b"%010000d" % number)
     before = data_digest(node.machine.keyspace)
     snapshot = start_snapshot(node, compress=False)
     while snapshot.step():
         pass
-    assert UNREAD_BYTES_MAX <= snapshot.spool.size_bytes < UNREAD_BYTES_MAX + 100_000
+    assert SPOOL_UNREAD_BYTES_MAX <= snapshot.spool.size_bytes < SPOOL_UNREAD_BYTES_MAX + 100_000
     node.call("DEL", *range(600))
     assert snapshot.spool.size_bytes > 6_000_000
     assert snapshot.spool.peak_bytes <= MEMORY_LIMIT_BYTES
@@ -274,7 +274,7 @@ def test_unsavable_value_fails_only_the_snapshot(node: MemoryNode, is_deleted: b
         assert node.call("DEL", "odd") == 1
     node.tick()
     assert isinstance(snapshot.failure, ValueError)
-    assert not snapshot.is_complete
+    assert not snapshot.is_fully_read
     node.call("DEL", "odd")
     assert finish_and_digest(start_snapshot(node)) == data_digest(node.machine.keyspace)
 
@@ -289,4 +289,4 @@ def test_spool_keeps_block_in_memory_and_in_order_if_spill_fails() -> None:
     for block in blocks:
         spool.add(block)
     assert spool.memory_bytes == 70_000
-    assert [spool.take() for _ in range(4)] == [*blocks, b""]
+    assert [spool.take_block() for _ in range(4)] == [*blocks, b""]

@@ -61,7 +61,9 @@ def test_info_persistence_shows_snapshot_progress() -> None:
     for number in range(8):
         node.call("SET", number, "x" * 12_000)
     state.record_background_save_start(BackgroundSaveKind.SNAPSHOT)
-    state.watch(node.machine.snapshots.begin(RdbLayout(RdbMetadata(), compress=False), tuple))
+    state.track_snapshot_progress(
+        node.machine.snapshots.start_offset(RdbLayout(RdbMetadata(), compress=False), tuple)
+    )
     node.call("DEL", *range(6))
     shown = node.call("INFO", "persistence").decode().split("\r\n")
     size = int(shown[3].partition(":")[2])
@@ -158,7 +160,7 @@ def test_aof_growth_triggers_automatic_rewrite() -> None:
     state.aof_bytes = 1500
     node.tick()
     assert started == ["rewrite"]
-    state.on_rewritten()
+    state.on_aof_rewritten()
     node.call("CONFIG", "SET", "auto-aof-rewrite-percentage", 0)
     node.tick()
     assert started == ["rewrite"]
@@ -233,7 +235,7 @@ def test_scheduled_bgsave_starts_after_aof_rewrite_finishes() -> None:
     node.call("BGSAVE", "SCHEDULE")
     node.tick()
     assert started == []
-    state.on_rewritten()
+    state.on_aof_rewritten()
     node.tick()
     assert started == ["save"]
 
@@ -267,7 +269,7 @@ def test_shutdown_is_not_propagated_to_replicas() -> None:
     node.files.prepare_shutdown = prepare
     node.call("SET", "a", "b")
     node.take_batches()
-    node.receive(("SHUTDOWN",))
+    node.send_undecoded(("SHUTDOWN",))
     assert node.take_propagated() == []
 
 

@@ -16,13 +16,13 @@ from clustrio.node.persistence.stored_history import (
     parse_history_record,
 )
 from clustrio.slots.hashing import key_slot
-from clustrio.slots.history import OPEN_OFFSET, History, Tip
+from clustrio.slots.history import UNFINISHED_BRANCH_OFFSET, BranchTip, History
 
 from ...support.clustered_node import node_serving_slots
 from ...support.histories import LONGEST_RECORD
 
 BRANCH_X, BRANCH_Y = "a" * 16, "b" * 16
-RECORD = HistoryRecord("c" * 40, 100, (Tip(3, 1, OPEN_OFFSET, BRANCH_X),))
+RECORD = HistoryRecord("c" * 40, 100, (BranchTip(3, 1, UNFINISHED_BRANCH_OFFSET, BRANCH_X),))
 ENCODED_SET_COMMAND = encode_command((b"SET", b"key", b"value"))
 MALFORMED_RECORDS = [
     b"",
@@ -47,10 +47,10 @@ def load_aof(chunks: Iterable[bytes]) -> tuple[HistoryReader, int]:
     history, reader, count = HistoryReader(), AofReader(), 0
     for chunk in chunks:
         count += len(reader.feed(chunk))
-        history.on_entries(reader.entries)
-    while (commands := reader.finish()) or reader.entries:
+        history.on_aof_entries(reader.last_parsed_entries)
+    while (commands := reader.finish()) or reader.last_parsed_entries:
         count += len(commands)
-        history.on_entries(reader.entries)
+        history.on_aof_entries(reader.last_parsed_entries)
     return history, count
 
 
@@ -58,7 +58,7 @@ def read_history(*parts: bytes) -> tuple[History, bool]:
     """Return an AOF's history, and whether the file has more writes. Chunks must not matter."""
     whole, in_parts = load_aof([b"".join(parts)])[0], load_aof(parts)[0]
     assert vars(whole) == vars(in_parts)
-    return whole.record.history, whole.unaccounted_bytes > 0
+    return whole.record.history, whole.command_bytes_after_record > 0
 
 
 def offset_line(branch: str, offset: int) -> bytes:
@@ -66,9 +66,9 @@ def offset_line(branch: str, offset: int) -> bytes:
 
 
 def test_longest_history_record_fits_aof_annotation_line_limit() -> None:
-    assert len(LONGEST_RECORD.line()) < 1_024
+    assert len(LONGEST_RECORD.encode_aof_line()) < 1_024
     assert (
-        load_aof([LONGEST_RECORD.line()])[0].record
+        load_aof([LONGEST_RECORD.encode_aof_line()])[0].record
         == parse_history_record(LONGEST_RECORD.encode())
         == LONGEST_RECORD
     )
@@ -79,7 +79,7 @@ def test_history_of_truncated_aof_neither_claims_nor_hides_writes(has_backlog: b
     node = node_serving_slots([key_slot(b"k")])
     replication, buffer = node.machine.replication, AofBuffer(node.machine.clock)
     buffer.enable_history_recording(replication.history_record)
-    buffer.has_timestamps = True
+    buffer.writes_timestamps = True
     node.machine.keyspace.effects.add_consumer(buffer)
     if has_backlog:
         replication.start_stream()
@@ -99,8 +99,8 @@ def test_history_of_truncated_aof_neither_claims_nor_hides_writes(has_backlog: b
             else:
                 node.call(*command)
         if (position := replication.stream_position()) is not None:
-            buffer.append_position(position)
-        data += b"".join(buffer.take())
+            buffer.append_stream_position(position)
+        data += b"".join(buffer.drain())
         count = load_aof([data])[1]
         assert counts.setdefault(replication.lineage.history, count) == count
     assert len(replication.lineage.history) == 3
@@ -108,15 +108,18 @@ def test_history_of_truncated_aof_neither_claims_nor_hides_writes(has_backlog: b
         found, count = load_aof([data[:size]])
         claimed = counts[found.record.history]
         assert claimed <= count, size
-        assert (found.unaccounted_bytes > 0) == (claimed < count), size
-    assert (found.record, found.unaccounted_bytes) == (replication.lineage.record, 0)
+        assert (found.command_bytes_after_record > 0) == (claimed < count), size
+    assert (found.record, found.command_bytes_after_record) == (
+        replication.lineage.history_record,
+        0,
+    )
 
 
 def test_aof_commands_appended_without_history_count_as_extra_writes() -> None:
-    ours = RECORD.line(), ENCODED_SET_COMMAND, b"#WRITES:133\r\n"
-    assert read_history(*ours, b"#TS:1700000000\r\n") == ((Tip(3, 1, 133, BRANCH_X),), False)
+    ours = RECORD.encode_aof_line(), ENCODED_SET_COMMAND, b"#WRITES:133\r\n"
+    assert read_history(*ours, b"#TS:1700000000\r\n") == ((BranchTip(3, 1, 133, BRANCH_X),), False)
     assert read_history(*ours, ENCODED_SET_COMMAND, b"#TS:1700000000\r\n") == (
-        (Tip(3, 1, 133, BRANCH_X),),
+        (BranchTip(3, 1, 133, BRANCH_X),),
         True,
     )
 
@@ -124,7 +127,9 @@ def test_aof_commands_appended_without_history_count_as_extra_writes() -> None:
 def test_extra_aof_write_bytes_never_exceed_their_replication_size() -> None:
     assert (
         0
-        < load_aof([RECORD.line(), ENCODED_SET_COMMAND, ENCODED_SET_COMMAND])[0].unaccounted_bytes
+        < load_aof([RECORD.encode_aof_line(), ENCODED_SET_COMMAND, ENCODED_SET_COMMAND])[
+            0
+        ].command_bytes_after_record
         <= 2 * len(ENCODED_SET_COMMAND)
     )
 
@@ -137,29 +142,37 @@ def test_legacy_aof_offset_annotations_are_converted_to_history() -> None:
         offset_line(BRANCH_X, 66),
     )
     assert not load_aof(old)[0].has_stored_history
-    assert read_history(*old) == ((Tip(0, 0, 66, BRANCH_X),), False)
-    assert read_history(*old, ENCODED_SET_COMMAND) == ((Tip(0, 0, 66, BRANCH_X),), True)
-    assert read_history(*old, offset_line(BRANCH_Y, 66)) == ((Tip(0, 0, 66, BRANCH_X),), False)
+    assert read_history(*old) == ((BranchTip(0, 0, 66, BRANCH_X),), False)
+    assert read_history(*old, ENCODED_SET_COMMAND) == ((BranchTip(0, 0, 66, BRANCH_X),), True)
+    assert read_history(*old, offset_line(BRANCH_Y, 66)) == (
+        (BranchTip(0, 0, 66, BRANCH_X),),
+        False,
+    )
     assert read_history(*old, ENCODED_SET_COMMAND, offset_line(BRANCH_Y, 99)) == (
-        (Tip(0, 0, 66, BRANCH_X), Tip(0, 0, 99, BRANCH_Y)),
+        (BranchTip(0, 0, 66, BRANCH_X), BranchTip(0, 0, 99, BRANCH_Y)),
         False,
     )
     assert read_history(ENCODED_SET_COMMAND) == ((), True)
 
 
 def test_aof_offset_advanced_only_by_pings_keeps_stored_history() -> None:
-    assert read_history(RECORD.line(), offset_line(BRANCH_X, 114)) == (RECORD.history, False)
+    assert read_history(RECORD.encode_aof_line(), offset_line(BRANCH_X, 114)) == (
+        RECORD.history,
+        False,
+    )
 
 
 def test_aof_writes_by_older_version_extend_stored_history() -> None:
-    found = read_history(RECORD.line(), ENCODED_SET_COMMAND, offset_line(BRANCH_Y, 133))
-    assert found == ((*RECORD.history, Tip(3, 1, 133, BRANCH_Y)), False)
+    found = read_history(RECORD.encode_aof_line(), ENCODED_SET_COMMAND, offset_line(BRANCH_Y, 133))
+    assert found == ((*RECORD.history, BranchTip(3, 1, 133, BRANCH_Y)), False)
 
 
 @pytest.mark.parametrize("offset", [33, 100])
 def test_aof_offset_reset_by_older_version_starts_new_history(offset: int) -> None:
-    assert read_history(RECORD.line(), ENCODED_SET_COMMAND, offset_line(BRANCH_Y, offset)) == (
-        (Tip(0, 0, offset, BRANCH_Y),),
+    assert read_history(
+        RECORD.encode_aof_line(), ENCODED_SET_COMMAND, offset_line(BRANCH_Y, offset)
+    ) == (
+        (BranchTip(0, 0, offset, BRANCH_Y),),
         False,
     )
 
@@ -167,21 +180,26 @@ def test_aof_offset_reset_by_older_version_starts_new_history(offset: int) -> No
 @pytest.mark.parametrize("number", [b"", b"x", b"1x6", b"-166", b" 166", b"166 ", b"9" * 19])
 def test_commands_before_corrupt_writes_annotation_count_as_extra_writes(number: bytes) -> None:
     parts = (
-        RECORD.line(),
+        RECORD.encode_aof_line(),
         ENCODED_SET_COMMAND,
         b"#WRITES:133\r\n",
         ENCODED_SET_COMMAND,
         b"#WRITES:%b\r\n" % number,
     )
-    assert read_history(*parts) == ((Tip(3, 1, 133, BRANCH_X),), True)
+    assert read_history(*parts) == ((BranchTip(3, 1, 133, BRANCH_X),), True)
 
 
 @pytest.mark.parametrize("text", MALFORMED_RECORDS, ids=lambda text: ascii(text[-20:]))
 def test_malformed_history_record_yields_empty_history(text: bytes) -> None:
     assert parse_history_record(text) is None
-    parts = RECORD.line(), b"#HISTORY:%b\r\n" % text, ENCODED_SET_COMMAND, b"#WRITES:133\r\n"
+    parts = (
+        RECORD.encode_aof_line(),
+        b"#HISTORY:%b\r\n" % text,
+        ENCODED_SET_COMMAND,
+        b"#WRITES:133\r\n",
+    )
     assert read_history(*parts)[0] == ()
-    reader = load_aof([RECORD.line()])[0]
+    reader = load_aof([RECORD.encode_aof_line()])[0]
     reader.on_snapshot({HISTORY_AUX_FIELD: text})
     assert (reader.record, reader.has_stored_history) == (HistoryRecord(), False)
 
@@ -190,7 +208,7 @@ def test_rdb_without_history_derives_it_from_replication_id() -> None:
     reader, aux_fields = HistoryReader(), {b"repl-id": b"b" * 40, b"repl-offset": b"114"}
     reader.on_snapshot(aux_fields)
     assert (reader.record.history, reader.has_stored_history) == (
-        (Tip(0, 0, 114, BRANCH_Y),),
+        (BranchTip(0, 0, 114, BRANCH_Y),),
         False,
     )
     reader.on_snapshot(aux_fields | {HISTORY_AUX_FIELD: RECORD.encode()})

@@ -22,7 +22,7 @@ def test_backlog_returns_exact_stream_from_any_retained_offset() -> None:
         assert backlog.next_offset == len(stream) + 1
         for offset in range(backlog.first_offset, backlog.next_offset + 1):
             assert backlog.can_resume_from(offset)
-            assert b"".join(backlog.since(offset)) == stream[offset - 1 :]
+            assert b"".join(backlog.chunks_since(offset)) == stream[offset - 1 :]
         assert not backlog.can_resume_from(backlog.first_offset - 1)
         assert not backlog.can_resume_from(backlog.next_offset + 1)
 
@@ -40,7 +40,7 @@ def test_backlog_keeps_only_tail_of_oversized_chunk() -> None:
     backlog.append(b"a" * 50)
     backlog.append(b"b" * 900 + b"c" * 90)
     assert backlog.used_bytes == 100
-    assert b"".join(backlog.since(backlog.first_offset)) == b"b" * 10 + b"c" * 90
+    assert b"".join(backlog.chunks_since(backlog.first_offset)) == b"b" * 10 + b"c" * 90
 
 
 CURRENT_REPLID, PREVIOUS_REPLID, UNRELATED_REPLID = b"a" * 40, b"b" * 40, b"c" * 40

@@ -25,7 +25,7 @@ def test_stream_for_syncing_replica_is_spilled_out_of_memory() -> None:
     node.call("SET", "key", "<60>")
     sent = b""
     while peer.has_spooled_stream:
-        peer.catch_up()
+        peer.send_spooled_chunks()
         chunk = take_outbox_bytes(client)
         assert len(chunk) < 1_200_000
         sent += chunk
@@ -52,10 +52,10 @@ def test_total_net_repl_output_bytes_counts_bytes_sent_to_replicas(node: MemoryN
     node.call("SET", "key", "value")
     assert sent_bytes() == first
     again = node.connect()
-    again.receive(("PSYNC", replication.ids.identity, first + 1))
+    again.send_undecoded(("PSYNC", replication.ids.replid, first + 1))
     assert sent_bytes() == replication.offset
     # After a full sync, the offsets belong to a different history.
-    replication.follow("10.0.0.1", 7000)
+    replication.replicate_from("10.0.0.1", 7000)
     replication.on_full_sync(FullResync(b"e" * 40, 1_000_000))
     assert sent_bytes() < 1000
     node.call("CONFIG", "RESETSTAT")
@@ -64,7 +64,7 @@ def test_total_net_repl_output_bytes_counts_bytes_sent_to_replicas(node: MemoryN
 
 def test_stream_for_stalled_replica_is_spilled_out_of_memory() -> None:
     node = MemoryNode(repl_backlog_size=16384, client_output_buffer_limit="replica 12mb 0 0")
-    node.machine.snapshots.connect(lambda block: lambda: block)
+    node.machine.snapshots.set_spill_function(lambda block: lambda: block)
     replication = node.machine.replication
     client, peer = attach_replica(node)
     start_offset, sent = replication.offset, b""
@@ -76,7 +76,7 @@ def test_stream_for_stalled_replica_is_spilled_out_of_memory() -> None:
     assert peer.session.unsent_bytes == replication.offset - start_offset
     peer.session.output_bytes = 0
     while peer.has_spooled_stream:
-        peer.catch_up()
+        peer.send_spooled_chunks()
     node.call("SET", "key", "<100>")
     assert [*map(int, re.findall(rb"<(\d+)>", sent + take_outbox_bytes(client)))] == [*range(101)]
     # The output limit covers the spool, too.
@@ -84,4 +84,4 @@ def test_stream_for_stalled_replica_is_spilled_out_of_memory() -> None:
     for _ in range(9):
         node.call("SET", "key", bytes(1_000_000))
     node.tick()
-    assert peer.session.close_now
+    assert peer.session.is_closing_now

@@ -12,5 +12,5 @@ def test_only_primaries_are_ready_while_another_shard_is_missing_replica() -> No
     spare = primary._replace(is_idle_spare=True, has_slots=False)
     nodes = primary, replica, spare
     assert [not_ready_reason(node) for node in nodes] == [None] * 3
-    reasons = [not_ready_reason(node._replace(is_replica_missing=True)) for node in nodes]
+    reasons = [not_ready_reason(node._replace(is_shard_missing_replica=True)) for node in nodes]
     assert [reason is None for reason in reasons] == [True, False, False]

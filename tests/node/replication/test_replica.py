@@ -3,38 +3,40 @@
 import pytest
 
 from clustrio.node.persistence.stored_history import HistoryRecord
-from clustrio.node.replication.lineage import HistoryOffer
+from clustrio.node.replication.lineage import PrimaryHistoryReply
 from clustrio.node.replication.replica import (
     FullResync,
     Handshake,
     HandshakeStep,
     LinkError,
     PartialResync,
-    ReplicaInfo,
+    ReplicaHandshakeParams,
     SnapshotFraming,
     parse_snapshot_header,
 )
-from clustrio.slots.history import OPEN_OFFSET, History, Tip
+from clustrio.slots.history import UNFINISHED_BRANCH_OFFSET, BranchTip, History
 
 from ...support.histories import OLD_REPLID, REPLID, encode_request, handshake_with_history_reply
 
 #: The tip from which the primary's branch started. Pings took the stream to offset 681.
-FORK_TIP = Tip(1, 0, 607, "a" * 16)
-HISTORY_OFFER = HistoryOffer(
-    REPLID, 682, HistoryRecord("c" * 40, 900, (FORK_TIP, Tip(2, 0, OPEN_OFFSET, "d" * 16)))
+FORK_TIP = BranchTip(1, 0, 607, "a" * 16)
+HISTORY_OFFER = PrimaryHistoryReply(
+    REPLID,
+    682,
+    HistoryRecord("c" * 40, 900, (FORK_TIP, BranchTip(2, 0, UNFINISHED_BRANCH_OFFSET, "d" * 16))),
 )
 
 
 def new_handshake(
     password: str | None = None, node_id: str | None = None, **options: object
 ) -> Handshake:
-    me = ReplicaInfo("me" if password else None, password, 7001, None, node_id)
+    me = ReplicaHandshakeParams("me" if password else None, password, 7001, None, node_id)
     return Handshake(me, **options)  # type: ignore[arg-type]
 
 
 def test_replica_handshake_sends_ping_auth_replconf_and_psync() -> None:
     handshake = new_handshake("secret", resume_point=(REPLID, 42))
-    assert handshake.begin() == encode_request("PING")
+    assert handshake.start_offset() == encode_request("PING")
     assert handshake.on_line(b"") == b""
     sent = handshake.on_line(b"-NOAUTH Authentication required.")
     assert sent == (
@@ -47,7 +49,7 @@ def test_replica_handshake_sends_ping_auth_replconf_and_psync() -> None:
     assert handshake.on_line(b"+OK") == b""
     assert handshake.on_line(b"-ERR no such thing") == b""
     assert handshake.on_line(b"+OK") == encode_request("PSYNC", REPLID.decode(), "42")
-    assert handshake.step is HandshakeStep.PSYNC
+    assert handshake.current_step is HandshakeStep.PSYNC
     assert handshake.on_line(b"+CONTINUE " + REPLID) == PartialResync(REPLID)
     assert len(handshake.ignored_errors) == 1
 
@@ -64,8 +66,8 @@ def test_only_durable_replica_continues_handshake_after_misconf() -> None:
         new_handshake(resume_point=None),
         new_handshake(resume_point=None, member=Member()),
     )
-    ordinary.begin()
-    durable.begin()
+    ordinary.start_offset()
+    durable.start_offset()
     with pytest.raises(LinkError, match="MISCONF"):
         ordinary.on_line(refusal)
     sent = durable.on_line(refusal)
@@ -75,7 +77,7 @@ def test_only_durable_replica_continues_handshake_after_misconf() -> None:
 
 def test_cluster_replica_sends_node_id_in_handshake() -> None:
     handshake = new_handshake(resume_point=None, node_id="e" * 40)
-    handshake.begin()
+    handshake.start_offset()
     sent = handshake.on_line(b"+PONG")
     assert isinstance(sent, bytes)
     assert encode_request("REPLCONF", "set-cluster-node-id", "e" * 40) in sent
@@ -100,7 +102,7 @@ def test_replica_parses_valid_psync_replies_and_rejects_others(
     line: bytes, expected: object
 ) -> None:
     handshake = new_handshake(resume_point=None, is_failover=True)
-    handshake.begin()
+    handshake.start_offset()
     handshake.on_line(b"+PONG")
     handshake.on_line(b"+OK")
     handshake.on_line(b"+OK")
@@ -116,7 +118,7 @@ def test_replica_at_fork_point_psyncs_from_start_of_new_branch() -> None:
     handshake, psync = handshake_with_history_reply(b"+" + HISTORY_OFFER.encode(), (FORK_TIP,))
     assert psync == encode_request("PSYNC", REPLID.decode(), "682")
     assert handshake.on_line(b"+CONTINUE " + REPLID) == PartialResync(
-        REPLID, HISTORY_OFFER.record, skipped_to_offset=681
+        REPLID, HISTORY_OFFER.history_record, skipped_to_offset=681
     )
 
 
@@ -125,25 +127,29 @@ def test_replica_at_fork_point_psyncs_from_start_of_new_branch() -> None:
     [
         pytest.param(HISTORY_OFFER, (FORK_TIP._replace(offset=606),), id="behind"),
         pytest.param(HISTORY_OFFER, (FORK_TIP._replace(offset=608),), id="ahead"),
-        pytest.param(HISTORY_OFFER, (FORK_TIP._replace(branch="b" * 16),), id="another branch"),
-        pytest.param(HISTORY_OFFER, (FORK_TIP, Tip(2, 0, 800, "d" * 16)), id="on the new branch"),
+        pytest.param(HISTORY_OFFER, (FORK_TIP._replace(branch_id="b" * 16),), id="another branch"),
+        pytest.param(
+            HISTORY_OFFER, (FORK_TIP, BranchTip(2, 0, 800, "d" * 16)), id="on the new branch"
+        ),
         pytest.param(HISTORY_OFFER, (), id="empty"),
         pytest.param(HISTORY_OFFER, None, id="may not skip"),
         pytest.param(HISTORY_OFFER._replace(branch_start_offset=0), (FORK_TIP,), id="not offered"),
     ],
 )
 def test_replica_that_cannot_skip_to_new_branch_psyncs_from_own_offset(
-    offer: HistoryOffer, history: History
+    offer: PrimaryHistoryReply, history: History
 ) -> None:
     handshake, psync = handshake_with_history_reply(b"+" + offer.encode(), history)
     assert psync == encode_request("PSYNC", OLD_REPLID.decode(), "700")
-    assert handshake.on_line(b"+CONTINUE " + REPLID) == PartialResync(REPLID, HISTORY_OFFER.record)
+    assert handshake.on_line(b"+CONTINUE " + REPLID) == PartialResync(
+        REPLID, HISTORY_OFFER.history_record
+    )
 
 
 def test_full_resync_after_skip_attempt_keeps_offered_history() -> None:
     handshake, _ = handshake_with_history_reply(b"+" + HISTORY_OFFER.encode(), (FORK_TIP,))
     assert handshake.on_line(b"+FULLRESYNC %b 950" % REPLID) == FullResync(
-        REPLID, 950, HISTORY_OFFER.record
+        REPLID, 950, HISTORY_OFFER.history_record
     )
 
 
@@ -184,14 +190,14 @@ def test_replica_handshake_fails_on_postponed_or_malformed_history_offer(reply: 
 @pytest.mark.parametrize("line", [b"-MASTERDOWN", b"-LOADING", b"$5"])
 def test_replica_handshake_fails_on_bad_reply_to_ping(line: bytes) -> None:
     handshake = new_handshake(resume_point=None)
-    handshake.begin()
+    handshake.start_offset()
     with pytest.raises(LinkError):
         handshake.on_line(line)
 
 
 def test_replica_handshake_fails_on_wrong_password() -> None:
     handshake = new_handshake("wrong", resume_point=None)
-    handshake.begin()
+    handshake.start_offset()
     handshake.on_line(b"-NOAUTH x")
     with pytest.raises(LinkError, match="Unable to AUTH"):
         handshake.on_line(b"-WRONGPASS x")
@@ -233,10 +239,12 @@ def test_replica_parses_rdb_transfer_header_as_length_or_eof_mark(
 def test_replica_handshake_verifies_node_id_of_primary(
     lines: list[bytes], is_unverified: bool | None
 ) -> None:
-    handshake = Handshake(ReplicaInfo(None, None, 7001, None, "e" * 40, REPLID.decode()), None)
-    handshake.begin()
+    handshake = Handshake(
+        ReplicaHandshakeParams(None, None, 7001, None, "e" * 40, REPLID.decode()), None
+    )
+    handshake.start_offset()
     handshake.on_line(b"+PONG")
-    while handshake.step is not HandshakeStep.PRIMARY_ID:
+    while handshake.current_step is not HandshakeStep.PRIMARY_ID:
         assert handshake.on_line(b"+OK") == b""
     if is_unverified is None:
         with pytest.raises(LinkError, match="is not the primary"):

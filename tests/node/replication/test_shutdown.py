@@ -33,12 +33,12 @@ def test_shutdown_waits_until_replica_catches_up() -> None:
     node, replica, exit_codes = primary_with_lagging_replica()
     offset = node.machine.replication.offset
     operator, writer = node.connect(), node.connect()
-    assert operator.receive(("SHUTDOWN",)) == b""
-    assert writer.receive(("SET", "k", "w")) == b""
+    assert operator.send_undecoded(("SHUTDOWN",)) == b""
+    assert writer.send_undecoded(("SET", "k", "w")) == b""
     assert node.call("GET", "k") == b"v"
     advance_and_tick(node, 5_000)
     assert exit_codes == []
-    replica.receive(("REPLCONF", "ACK", offset))
+    replica.send_undecoded(("REPLCONF", "ACK", offset))
     assert exit_codes == [0]
     assert writer.take_pushed() == []
 
@@ -46,7 +46,7 @@ def test_shutdown_waits_until_replica_catches_up() -> None:
 def test_shutdown_exits_after_timeout_and_logs_lagging_replicas() -> None:
     node, replica, exit_codes = primary_with_lagging_replica(shutdown_timeout="10")
     replica.session.outbox.clear()
-    node.connect().receive(("SHUTDOWN", "SAVE"))
+    node.connect().send_undecoded(("SHUTDOWN", "SAVE"))
     assert b"GETACK" in b"".join(replica.session.outbox)
     advance_and_tick(node, 9_000)
     assert exit_codes == []
@@ -61,14 +61,14 @@ def test_shutdown_exits_after_timeout_and_logs_lagging_replicas() -> None:
 
 def test_shutdown_is_immediate_with_now_zero_timeout_or_synced_replica() -> None:
     node, _, exit_codes = primary_with_lagging_replica()
-    node.connect().receive(("SHUTDOWN", "NOW"))
+    node.connect().send_undecoded(("SHUTDOWN", "NOW"))
     assert exit_codes == [0]
     node, _, exit_codes = primary_with_lagging_replica(shutdown_timeout="0")
-    node.connect().receive(("SHUTDOWN",))
+    node.connect().send_undecoded(("SHUTDOWN",))
     assert exit_codes == [0]
     node, replica, exit_codes = primary_with_lagging_replica()
-    replica.receive(("REPLCONF", "ACK", node.machine.replication.offset))
-    node.connect().receive(("SHUTDOWN",))
+    replica.send_undecoded(("REPLCONF", "ACK", node.machine.replication.offset))
+    node.connect().send_undecoded(("SHUTDOWN",))
     assert exit_codes == [0]
 
 
@@ -76,11 +76,11 @@ def test_shutdown_abort_cancels_shutdown_and_resumes_writes() -> None:
     node, _, exit_codes = primary_with_lagging_replica()
     assert node.call("SHUTDOWN", "ABORT") == "ERR No shutdown in progress."
     operator, writer = node.connect(), node.connect()
-    operator.receive(("SHUTDOWN",))
-    writer.receive(("SET", "k", "w"))
+    operator.send_undecoded(("SHUTDOWN",))
+    writer.send_undecoded(("SET", "k", "w"))
     assert node.call("SHUTDOWN", "ABORT") == "OK"
     assert operator.take_pushed() == ["ERR Errors trying to SHUTDOWN. Check logs."]
-    assert writer.machine.proceed(writer.session) == b"+OK\r\n"
+    assert writer.machine.run_backlog(writer.session) == b"+OK\r\n"
     advance_and_tick(node, 60_000)
     assert exit_codes == []
     assert node.call("SHUTDOWN", "NOW", "ABORT") == "ERR syntax error"
@@ -97,8 +97,8 @@ def test_shutdown_fails_and_node_keeps_running_if_final_save_fails() -> None:
     node, replica, exit_codes = primary_with_lagging_replica()
     node.files.prepare_shutdown = lambda save, force: False
     operator = node.connect()
-    operator.receive(("SHUTDOWN",))
-    replica.receive(("REPLCONF", "ACK", node.machine.replication.offset))
+    operator.send_undecoded(("SHUTDOWN",))
+    replica.send_undecoded(("REPLCONF", "ACK", node.machine.replication.offset))
     assert operator.take_pushed() == ["ERR Errors trying to SHUTDOWN. Check logs."]
     assert exit_codes == []
     assert node.call("SET", "k", "w") == "OK"
@@ -131,42 +131,42 @@ class _FakeShard:
 def test_shutdown_failover_hands_over_to_replica_before_exit() -> None:
     node, replica, exit_codes = primary_with_lagging_replica()
     shard = _FakeShard()
-    node.machine.parts[Shutdown].join(shard)
+    node.machine.parts[Shutdown].set_cluster_hooks(shard)
     offset = node.machine.replication.offset
     operator, writer = node.connect(), node.connect()
-    operator.receive(("SHUTDOWN", "FAILOVER"))
-    writer.receive(("SET", "k", "w"))
+    operator.send_undecoded(("SHUTDOWN", "FAILOVER"))
+    writer.send_undecoded(("SET", "k", "w"))
     advance_and_tick(node, 100)
     assert shard.candidate_count == 0
     # The replica has all the data, but hasn't answered the GETACK, so it may itself be shutting
     # down and saving.
-    replica.receive(("REPLCONF", "ACK", offset))
+    replica.send_undecoded(("REPLCONF", "ACK", offset))
     assert shard.candidate_count == 0
-    replica.receive(("REPLCONF", "ACK", node.machine.replication.offset))
+    replica.send_undecoded(("REPLCONF", "ACK", node.machine.replication.offset))
     advance_and_tick(node, 100)
     assert (shard.candidate_count, exit_codes) == (1, [])
     shard.is_serving = False
-    node.machine.replication.follow("127.0.0.1", 1)
+    node.machine.replication.replicate_from("127.0.0.1", 1)
     advance_and_tick(node, 10)
     # The paused client gets its reply before the node exits.
     assert exit_codes == []
-    assert writer.machine.proceed(writer.session).startswith(b"-READONLY")
+    assert writer.machine.run_backlog(writer.session).startswith(b"-READONLY")
     advance_and_tick(node, 100)
     assert exit_codes == [0]
 
 
 def test_shutdown_of_durable_replica_waits_briefly_for_primary_consent() -> None:
     node, _, exit_codes = primary_with_lagging_replica()
-    node.machine.replication.follow("127.0.0.1", 1)
+    node.machine.replication.replicate_from("127.0.0.1", 1)
     shard = _FakeShard()
     shard.is_serving, shard.is_awaited = False, True
-    node.machine.parts[Shutdown].join(shard)
-    node.connect().receive(("SHUTDOWN",))
+    node.machine.parts[Shutdown].set_cluster_hooks(shard)
+    node.connect().send_undecoded(("SHUTDOWN",))
     # A pause would hold back the stream, which the primary still needs to have acknowledged.
-    assert (shard.is_stopping, node.clock.is_paused) == (True, False)
+    assert (shard.is_stopping, node.clock.are_clients_paused) == (True, False)
     assert node.call("SHUTDOWN", "ABORT") == "OK"
     assert not shard.is_stopping
-    node.connect().receive(("SHUTDOWN",))
+    node.connect().send_undecoded(("SHUTDOWN",))
     advance_and_tick(node, 1_900)
     assert exit_codes == []
     advance_and_tick(node, 100)
@@ -176,23 +176,23 @@ def test_shutdown_of_durable_replica_waits_briefly_for_primary_consent() -> None
 def test_no_write_is_acknowledged_after_final_shutdown_snapshot() -> None:
     node, _, exit_codes = primary_with_lagging_replica()
     writer = node.connect()
-    node.connect().receive(("SHUTDOWN", "NOW"))
-    assert (exit_codes, writer.receive(("SET", "k", "w"))) == ([0], b"")
+    node.connect().send_undecoded(("SHUTDOWN", "NOW"))
+    assert (exit_codes, writer.send_undecoded(("SET", "k", "w"))) == ([0], b"")
 
 
 def test_shutdown_safe_without_successor_fails_unless_forced() -> None:
     node, replica, exit_codes = primary_with_lagging_replica()
     shard = _FakeShard()
     shard.has_replica = False
-    node.machine.parts[Shutdown].join(shard)
+    node.machine.parts[Shutdown].set_cluster_hooks(shard)
     operator = node.connect()
-    operator.receive(("SHUTDOWN", "FAILOVER", "SAFE"))
-    replica.receive(("REPLCONF", "ACK", node.machine.replication.offset))
+    operator.send_undecoded(("SHUTDOWN", "FAILOVER", "SAFE"))
+    replica.send_undecoded(("REPLCONF", "ACK", node.machine.replication.offset))
     advance_and_tick(node, 100)
     assert operator.take_pushed() == ["ERR Errors trying to SHUTDOWN. Check logs."]
     assert exit_codes == []
     assert node.call("SET", "k", "w") == "OK"
-    node.connect().receive(("SHUTDOWN", "SAFE", "FORCE", "NOW"))
+    node.connect().send_undecoded(("SHUTDOWN", "SAFE", "FORCE", "NOW"))
     assert exit_codes == [0]
 
 

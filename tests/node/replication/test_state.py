@@ -38,14 +38,14 @@ def test_replication_stream_is_buffered_until_full_sync_completes(node: MemoryNo
     client, peer = attach_replica(node, online=False)
     node.call("SET", "early", "1")
     node.machine.replication.start_snapshot([peer])
-    identity = node.machine.replication.ids.identity
+    identity = node.machine.replication.ids.replid
     offset = node.machine.replication.offset
     assert take_outbox_bytes(client) == b"+FULLRESYNC %b %d\r\n" % (identity, offset)
     node.call("SET", "late", "1")
     assert take_outbox_bytes(client) == b""
     peer.state = ReplicaState.WAITS_FOR_ACK
     node.call("SET", "later", "1")
-    sent = client.receive(("REPLCONF", "ACK", offset)) + take_outbox_bytes(client)
+    sent = client.send_undecoded(("REPLCONF", "ACK", offset)) + take_outbox_bytes(client)
     assert b"early" not in sent
     assert sent.startswith(b"*2\r\n$6\r\nSELECT\r\n")
     assert sent.index(b"late") < sent.index(b"later")
@@ -56,17 +56,17 @@ def test_replica_output_buffer_limit_is_at_least_backlog_size() -> None:
     node = MemoryNode(repl_backlog_size=50_000, client_output_buffer_limit="replica 10000 0 0")
     _, peer = attach_replica(node)
     peer.session.output_bytes = 50_000
-    assert not node.machine.parts[OutputLimits].is_exceeded(peer.session)
+    assert not node.machine.parts[OutputLimits].disconnect_if_exceeded(peer.session)
     peer.session.output_bytes = 50_001
-    assert node.machine.parts[OutputLimits].is_exceeded(peer.session)
+    assert node.machine.parts[OutputLimits].disconnect_if_exceeded(peer.session)
 
 
 @pytest.mark.parametrize("words", [("PING",), ("GET", "k"), ("XINFO", "HELP")])
 def test_replica_is_disconnected_if_its_command_generates_reply(words: tuple[str, ...]) -> None:
     node = MemoryNode()
     client, _ = attach_replica(node)
-    assert client.receive(words) == b""
-    assert client.session.close_now
+    assert client.send_undecoded(words) == b""
+    assert client.session.is_closing_now
     name = "xinfo|help" if words[0] == "XINFO" else words[0].lower()
     assert node.log.lines[-1].startswith(f"Replica generated a reply to command '{name}'")
 
@@ -79,14 +79,14 @@ def test_reconnecting_replica_gets_only_missed_commands(node: MemoryNode) -> Non
     node.call("SET", "b", "2")
     again = node.connect()
     again.call("REPLCONF", "capa", "psync2")
-    identity = node.machine.replication.ids.identity
-    sent = again.receive(("PSYNC", identity, seen + 1)) + take_outbox_bytes(again)
+    identity = node.machine.replication.ids.replid
+    sent = again.send_undecoded(("PSYNC", identity, seen + 1)) + take_outbox_bytes(again)
     assert sent == (b"+CONTINUE " + identity + b"\r\n*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$1\r\n2\r\n")
 
 
 def test_promoted_replica_keeps_old_replid_as_replid2(node: MemoryNode) -> None:
     replication = make_synced_replica(node, 1000)
-    replication.feed(b"x" * 50)
+    replication.append_to_stream(b"x" * 50)
     assert node.call("ROLE") == [b"slave", b"10.0.0.1", 7000, b"connected", 1050]
     assert node.call("REPLICAOF", "NO", "ONE") == "OK"
     shown = info(node, "replication")
@@ -94,7 +94,7 @@ def test_promoted_replica_keeps_old_replid_as_replid2(node: MemoryNode) -> None:
     assert shown["second_repl_offset"] == "1051"
     assert shown["master_replid"] not in ("e" * 40, NO_REPLID.decode())
     sibling = node.connect()
-    sent = sibling.receive(("PSYNC", "e" * 40, 1041)) + take_outbox_bytes(sibling)
+    sent = sibling.send_undecoded(("PSYNC", "e" * 40, 1041)) + take_outbox_bytes(sibling)
     assert sent == b"+CONTINUE\r\n" + b"x" * 10
 
 
@@ -127,9 +127,9 @@ def test_replica_that_flushed_data_for_full_sync_counts_as_empty(node: MemoryNod
     assert node.call("REPLICAOF", "NO", "ONE") == "OK"
     assert info(node, "replication")["master_replid2"] == NO_REPLID.decode()
     sibling = node.connect()
-    assert not (sibling.receive(("PSYNC", "f" * 40, 2001)) + take_outbox_bytes(sibling)).startswith(
-        b"+CONT"
-    )
+    assert not (
+        sibling.send_undecoded(("PSYNC", "f" * 40, 2001)) + take_outbox_bytes(sibling)
+    ).startswith(b"+CONT")
 
 
 def test_replica_starts_new_backlog_after_full_sync(node: MemoryNode) -> None:
@@ -139,18 +139,18 @@ def test_replica_starts_new_backlog_after_full_sync(node: MemoryNode) -> None:
     assert node.call("REPLICAOF", "NO", "ONE") == "OK"
     node.call("SET", "k", "v")
     sibling = node.connect()
-    sent = sibling.receive(("PSYNC", "f" * 40, 2001)) + take_outbox_bytes(sibling)
+    sent = sibling.send_undecoded(("PSYNC", "f" * 40, 2001)) + take_outbox_bytes(sibling)
     reply, _, stream = sent.partition(b"\r\n")
     assert reply.startswith(b"+CONTINUE")
     assert len(stream) == replication.offset - 2000
 
 
 def test_promoted_replica_adds_its_writes_to_the_stream(node: MemoryNode) -> None:
-    identity = make_synced_replica(node, 1000).ids.identity
+    identity = make_synced_replica(node, 1000).ids.replid
     assert node.call("REPLICAOF", "NO", "ONE") == "OK"
     node.call("SET", "k", "after the promotion")
     sibling = node.connect()
-    sent = sibling.receive(("PSYNC", identity, 1001)) + take_outbox_bytes(sibling)
+    sent = sibling.send_undecoded(("PSYNC", identity, 1001)) + take_outbox_bytes(sibling)
     assert sent.startswith(b"+CONTINUE")
     assert b"after the promotion" in sent
 
@@ -175,7 +175,7 @@ def test_writable_replica_forwards_primary_stream_but_not_local_writes() -> None
     client, _ = attach_replica(node)
     node.call("SET", "local", "1")
     assert take_outbox_bytes(client) == b""
-    replication.feed(b"raw")
+    replication.append_to_stream(b"raw")
     assert take_outbox_bytes(client) == b"raw"
 
 
@@ -196,7 +196,7 @@ def test_replica_returns_readonly_or_masterdown_according_to_config(
     settings: dict[str, str], is_up: bool, command: tuple[str, ...], expected: str | None
 ) -> None:
     node = MemoryNode(**settings)
-    node.machine.replication.follow("10.0.0.1", 7000)
+    node.machine.replication.replicate_from("10.0.0.1", 7000)
     if is_up:
         node.machine.replication.on_link_state(LinkState.CONNECTED)
     reply = node.call(*command)
@@ -225,15 +225,15 @@ def test_replica_loading_rdb_stays_online_while_it_sends_keepalives() -> None:
     peer.state = ReplicaState.WAITS_FOR_ACK
     for _ in range(3):
         node.machine.clock.now_ms += 10_000
-        node.machine.receive(client.session, b"\n")
+        node.machine.process_input(client.session, b"\n")
         node.machine.tick(lambda: True)
         assert info(node, "replication")["slave0"].endswith("state=online,offset=0,lag=0")
         assert node.call("ROLE")[2] == [[b"127.0.0.1", b"7001", b"0"]]
         assert node.call("SET", "k", "v") == "OK"
-    assert not client.session.close_now
+    assert not client.session.is_closing_now
     node.machine.clock.now_ms += 16_000
     node.machine.tick(lambda: True)
-    assert client.session.close_now
+    assert client.session.is_closing_now
 
 
 def test_failover_waits_for_replica_and_aborts_on_timeout_unless_forced(node: MemoryNode) -> None:
@@ -242,7 +242,7 @@ def test_failover_waits_for_replica_and_aborts_on_timeout_unless_forced(node: Me
     node.call("SET", "k", "v")
     assert node.call("FAILOVER", "TIMEOUT", 100) == "OK"
     assert info(node, "replication")["master_failover_state"] == "waiting-for-sync"
-    assert node.connect().receive(("SET", "k", "w")) == b""
+    assert node.connect().send_undecoded(("SET", "k", "w")) == b""
     node.machine.clock.now_ms += 101
     node.machine.tick(lambda: True)
     assert info(node, "replication")["master_failover_state"] == "no-failover"
@@ -257,7 +257,7 @@ def test_failover_waits_for_replica_and_aborts_on_timeout_unless_forced(node: Me
     assert info(node, "replication")["role"] == "master"
     client, _ = attach_replica(node)
     assert node.call("FAILOVER") == "OK"
-    client.receive(("REPLCONF", "ACK", node.machine.replication.offset))
+    client.send_undecoded(("REPLCONF", "ACK", node.machine.replication.offset))
     assert info(node, "replication")["master_failover_state"] == "failover-in-progress"
     assert info(node, "replication")["role"] == "slave"
     node.machine.replication.failover.on_rejected("no")
@@ -325,19 +325,19 @@ def test_soft_output_limit_applies_to_stream_buffered_during_full_sync(node: Mem
     take_outbox_bytes(client)
     node.call("SET", "k", "v" * 200)
     for _ in range(3):
-        assert not client.session.close_now
+        assert not client.session.is_closing_now
         node.machine.clock.now_ms += 1000
         node.machine.tick(lambda: True)
     node.machine.clock.now_ms += 1000
     node.machine.tick(lambda: True)
-    assert client.session.close_now
+    assert client.session.is_closing_now
 
 
 def test_subscriber_mode_and_readonly_errors_take_precedence_over_masterdown() -> None:
     node = MemoryNode(replica_serve_stale_data="no")
-    node.machine.replication.follow("10.0.0.1", 7000)
+    node.machine.replication.replicate_from("10.0.0.1", 7000)
     client = node.connect()
-    client.receive(("SUBSCRIBE", "c"))
+    client.send_undecoded(("SUBSCRIBE", "c"))
     assert client.call("GET", "k").startswith("ERR Can't execute 'get'")
     assert node.call("GET", "k").startswith("MASTERDOWN")
     assert node.call("SET", "k", "v").startswith("READONLY")
@@ -361,7 +361,7 @@ def test_replconf_rdb_filter_only_selects_content_and_requires_eof_capa(
         refusal = client.call("PSYNC", "?", "-1")
         assert refusal == "ERR Filtered replica requires EOF capability"
     client.call("REPLCONF", "capa", "eof")
-    client.receive(("PSYNC", "?", "-1"))
+    client.send_undecoded(("PSYNC", "?", "-1"))
     assert node.machine.replication.replicas[-1].snapshot_requirements == expected
     failure = node.call("REPLCONF", "rdb-filter-only", "keys")
     assert failure == "ERR Unsupported rdb-filter-only option: keys"
@@ -383,7 +383,7 @@ def test_only_valkey_9_replicas_need_valkey_rdb_format(
     node = MemoryNode()
     client = node.connect()
     assert client.call("REPLCONF", *words) == "OK"
-    client.receive(("PSYNC", "?", "-1"))
+    client.send_undecoded(("PSYNC", "?", "-1"))
     assert node.machine.replication.replicas[-1].needs_valkey_format is expected
 
 
@@ -393,10 +393,10 @@ POSITION = StreamPosition(b"a" * 40, 1000, 3)
 def test_restarted_replica_resumes_from_offset_stored_in_snapshot() -> None:
     node = MemoryNode(replicaof="10.0.0.1 7000")
     replication = node.machine.replication
-    replication.restore_position(POSITION)
-    replication.follow("10.0.0.1", 7000)
+    replication.restore_loaded_position(POSITION)
+    replication.replicate_from("10.0.0.1", 7000)
     assert replication.resume_point() == (b"a" * 40, 1001)
-    assert replication.stream_database == 3
+    assert replication.stream_selected_db == 3
     assert node.machine.replication.stream_position() == (b"a" * 40, 1000, 3)
     replication.on_partial_resync(PartialResync(None))
     replication.on_link_state(LinkState.CONNECTED)
@@ -405,12 +405,12 @@ def test_restarted_replica_resumes_from_offset_stored_in_snapshot() -> None:
 
 def test_restarted_primary_accepts_partial_resync_from_former_replicas(node: MemoryNode) -> None:
     replication = node.machine.replication
-    replication.restore_position(POSITION)
+    replication.restore_loaded_position(POSITION)
     replica = node.connect()
     replica.call("REPLCONF", "capa", "psync2")
-    sent = replica.receive(("PSYNC", b"a" * 40, 1001)) + take_outbox_bytes(replica)
-    assert sent == b"+CONTINUE " + replication.ids.identity + b"\r\n"
-    assert replication.ids.identity != b"a" * 40
+    sent = replica.send_undecoded(("PSYNC", b"a" * 40, 1001)) + take_outbox_bytes(replica)
+    assert sent == b"+CONTINUE " + replication.ids.replid + b"\r\n"
+    assert replication.ids.replid != b"a" * 40
     node.call("SET", "k", "v")
     assert take_outbox_bytes(replica).startswith(b"*2\r\n$6\r\nSELECT")
 
@@ -419,10 +419,10 @@ def test_restarted_primary_psyncs_with_old_replid_unless_it_took_writes() -> Non
     for has_new_writes in (False, True):
         node = MemoryNode()
         replication = node.machine.replication
-        replication.restore_position(POSITION)
+        replication.restore_loaded_position(POSITION)
         if has_new_writes:
             node.call("SET", "k", "v")
-        replication.follow("10.0.0.1", 7000)
+        replication.replicate_from("10.0.0.1", 7000)
         point = replication.resume_point()
         assert point is not None
         assert (point == (b"a" * 40, 1001)) is not has_new_writes
@@ -430,9 +430,9 @@ def test_restarted_primary_psyncs_with_old_replid_unless_it_took_writes() -> Non
 
 def test_restarted_primary_replicates_del_for_keys_expired_at_load(node: MemoryNode) -> None:
     replication = node.machine.replication
-    replication.restore_position(POSITION, [(0, b"a"), (2, b"b"), (2, b"c")])
+    replication.restore_loaded_position(POSITION, [(0, b"a"), (2, b"b"), (2, b"c")])
     replica = node.connect()
-    sent = replica.receive(("PSYNC", b"a" * 40, 1001)) + take_outbox_bytes(replica)
+    sent = replica.send_undecoded(("PSYNC", b"a" * 40, 1001)) + take_outbox_bytes(replica)
     assert sent.startswith(b"+CONTINUE")
     assert [token for token in sent.split(b"\r\n")[1:] if token[:1] not in b"*$"] == (
         b"SELECT 0 DEL a SELECT 2 DEL b DEL c".split()

@@ -15,15 +15,15 @@ def test_wait_returns_after_enough_acks_or_timeout(node: MemoryNode) -> None:
     writer = node.connect()
     writer.call("SET", "k", "v")
     offset = node.machine.replication.offset
-    assert writer.receive(("WAIT", 1, 1000)) == b""
+    assert writer.send_undecoded(("WAIT", 1, 1000)) == b""
     assert take_outbox_bytes(client).endswith(
         b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n"
     )
-    client.receive(("REPLCONF", "ACK", offset - 1))
+    client.send_undecoded(("REPLCONF", "ACK", offset - 1))
     assert writer.take_pushed() == []
-    client.receive(("REPLCONF", "ACK", offset))
+    client.send_undecoded(("REPLCONF", "ACK", offset))
     assert writer.take_pushed() == [1]
-    assert writer.receive(("WAIT", 2, 1000)) == b""
+    assert writer.send_undecoded(("WAIT", 2, 1000)) == b""
     node.machine.clock.now_ms += 1001
     node.machine.tick(lambda: True)
     assert len(writer.take_pushed()) == 1
@@ -49,21 +49,21 @@ def test_wait_only_covers_clients_own_last_write(
     writer, other = node.connect(), node.connect()
     writer.send(*write)
     offset = node.machine.replication.offset
-    assert writer.session.written_offset == offset > 0
+    assert writer.session.last_write_offset == offset > 0
     other.call("SET", "later", "1")
     assert node.machine.replication.offset > offset
-    client.receive(("REPLCONF", "ACK", offset))
+    client.send_undecoded(("REPLCONF", "ACK", offset))
     assert writer.call("WAIT", 1, 0) == 1
-    assert other.receive(("WAIT", 1, 0)) == b""
+    assert other.send_undecoded(("WAIT", 1, 0)) == b""
     assert node.connect().call("WAIT", 1, 0) == 1
 
 
 def test_served_blpop_advances_clients_write_offset(node: MemoryNode) -> None:
     attach_replica(node)
     waiting = node.connect()
-    assert waiting.receive(("BLPOP", "l", 0)) == b""
+    assert waiting.send_undecoded(("BLPOP", "l", 0)) == b""
     node.call("RPUSH", "l", "a")
-    assert waiting.session.written_offset == node.machine.replication.offset
+    assert waiting.session.last_write_offset == node.machine.replication.offset
 
 
 def test_waitaof_waits_for_local_and_replica_fsync(node: MemoryNode) -> None:
@@ -71,29 +71,29 @@ def test_waitaof_waits_for_local_and_replica_fsync(node: MemoryNode) -> None:
     assert node.call("WAITAOF", 2, 0, 0) == "ERR value is out of range, must be between 0 and 1"
     assert node.call("WAITAOF", 1, 0, 0).startswith("ERR WAITAOF cannot be used when numlocal")
     state = node.machine.persistence
-    state.aof_state, node.files.aof_position = AofState.ON, lambda: 100
+    state.aof_state, node.files.aof_total_appended_bytes = AofState.ON, lambda: 100
     writer = node.connect()
     writer.call("SET", "k", "v")
     offset = node.machine.replication.offset
-    assert writer.receive(("WAITAOF", 1, 1, 0)) == b""
-    client.receive(("REPLCONF", "ACK", offset))
+    assert writer.send_undecoded(("WAITAOF", 1, 1, 0)) == b""
+    client.send_undecoded(("REPLCONF", "ACK", offset))
     state.fsynced_aof_position = 99
     state.on_aof_synced()
     assert writer.take_pushed() == []
     state.fsynced_aof_position = 100
     state.on_aof_synced()
     assert writer.take_pushed() == []
-    client.receive(("REPLCONF", "ACK", offset, "FACK", offset - 1))
+    client.send_undecoded(("REPLCONF", "ACK", offset, "FACK", offset - 1))
     assert writer.take_pushed() == []
-    client.receive(("REPLCONF", "ACK", offset, "FACK", offset))
+    client.send_undecoded(("REPLCONF", "ACK", offset, "FACK", offset))
     assert writer.take_pushed() == [[1, 1]]
-    assert writer.receive(("WAITAOF", 0, 2, 10)) == b""
+    assert writer.send_undecoded(("WAITAOF", 0, 2, 10)) == b""
     node.machine.clock.now_ms += 11
     node.machine.tick(lambda: True)
     assert writer.take_pushed() == [[1, 1]]
-    assert writer.receive(("WAITAOF", 1, 2, 0)) == b""
+    assert writer.send_undecoded(("WAITAOF", 1, 2, 0)) == b""
     state.aof_state = AofState.OFF
     state.on_aof_synced()
     assert writer.take_pushed()[0].startswith("ERR WAITAOF cannot be used when numlocal")
-    node.machine.replication.follow("10.0.0.1", 7000)
+    node.machine.replication.replicate_from("10.0.0.1", 7000)
     assert node.call("WAITAOF", 0, 0, 0).startswith("ERR WAITAOF cannot be used with replica")

@@ -39,7 +39,7 @@ def parse_chunks_with_stream(chunks: list[bytes]) -> ParseResult:
     stream = RequestStream(LIMIT)
     requests: list[list[bytes]] = []
     for chunk in chunks:
-        for request in stream.read(chunk):
+        for request in stream.parse_requests(chunk):
             assert type(request) is list
             assert all(type(arg) is bytes for arg in request)
             if request:
@@ -142,8 +142,8 @@ def test_bytes_in_bulk_string_are_not_mistaken_for_large_array_header() -> None:
 
 def test_oversized_array_header_split_across_reads_is_rejected() -> None:
     stream = RequestStream(LIMIT)
-    assert stream.read(encode(b"PING") + b"*9999") == [[b"PING"]]
-    assert stream.read(b"999999\r\n") == []
+    assert stream.parse_requests(encode(b"PING") + b"*9999") == [[b"PING"]]
+    assert stream.parse_requests(b"999999\r\n") == []
     assert stream.protocol_error is not None
     assert stream.protocol_error.text == b"Protocol error: invalid multibulk length"
 
@@ -158,18 +158,20 @@ def test_huge_nested_array_header_in_request_is_protocol_error(before: bytes, he
 
 def test_unauthenticated_requests_are_parsed_singly_with_small_limits() -> None:
     stream = RequestStream(LIMIT, is_unauthenticated=True)
-    assert stream.read(encode(b"AUTH", b"pw") + encode(*[b"MSET"] * 20)) == [[b"AUTH", b"pw"]]
-    assert stream.unread
+    assert stream.parse_requests(encode(b"AUTH", b"pw") + encode(*[b"MSET"] * 20)) == [
+        [b"AUTH", b"pw"]
+    ]
+    assert stream.has_unparsed_input
     stream.on_authenticated()
-    assert stream.read(b"") == [[b"MSET"] * 20]
+    assert stream.parse_requests(b"") == [[b"MSET"] * 20]
 
     stream = RequestStream(LIMIT, is_unauthenticated=True)
-    assert stream.read(encode(*[b"MSET"] * 20)) == []
+    assert stream.parse_requests(encode(*[b"MSET"] * 20)) == []
     assert stream.protocol_error is not None
     assert stream.protocol_error.text == b"Protocol error: unauthenticated multibulk length"
 
     stream = RequestStream(LIMIT, is_unauthenticated=True)
-    assert stream.read(encode(b"AUTH", b"x" * 16_385)) == []
+    assert stream.parse_requests(encode(b"AUTH", b"x" * 16_385)) == []
     assert stream.protocol_error is not None
     assert stream.protocol_error.text == b"Protocol error: unauthenticated bulk length"
 
@@ -248,8 +250,8 @@ def test_requests_with_many_args_use_fast_parser(
 
     monkeypatch.setattr(ExactParser, "feed", refuse)
     stream = RequestStream(LIMIT)
-    assert stream.read(sent) == [args]
-    assert stream.read(sent * 3) == [args] * 3
+    assert stream.parse_requests(sent) == [args]
+    assert stream.parse_requests(sent * 3) == [args] * 3
     assert stream.exact_parser is None
 
 

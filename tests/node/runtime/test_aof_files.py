@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from clustrio.node.persistence.aof_positions import encode_note_lines
+from clustrio.node.persistence.aof_positions import encode_shard_record_lines
 from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.persistence.aof_files import AofFiles
 from clustrio.node.runtime.persistence.persistence import ServerPersistence
@@ -32,11 +32,11 @@ def files(node: MemoryNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def simulate_rewrite(files: AofFiles) -> None:
-    increment = files.plan_increment()
+    increment = files.plan_new_incremental_file()
     assert increment is not None
-    increment.prepare()
+    increment.sync_old_and_create_files()
     files.switch_to_increment(increment)
-    increment.close()
+    increment.delete_unless_installed()
     Path("temp.aof").write_bytes(b"base")
     files.install_base("temp.aof", is_snapshot=True)
 
@@ -79,11 +79,11 @@ def test_undeletable_aof_file_stays_in_manifest_without_leaking_fd(
     with monkeypatch.context() as patch:
         patch.setattr(files.disk, "unlink", refuse)
         simulate_rewrite(files)
-    assert len(files.manifest.history) == 2
+    assert len(files.manifest.history_files) == 2
     # The new increment, too.
     assert count_open_aof_files() == 2
     files.remove_history_files()
-    assert files.manifest.history == []
+    assert files.manifest.history_files == []
     files.close()
 
 
@@ -92,9 +92,9 @@ def test_reenabling_aof_auto_gc_deletes_history_files_immediately(
 ) -> None:
     assert node.call("CONFIG", "SET", "aof-disable-auto-gc", "yes") == "OK"
     simulate_rewrite(files)
-    assert len(files.manifest.history) == 2
+    assert len(files.manifest.history_files) == 2
     assert node.call("CONFIG", "SET", "aof-disable-auto-gc", "no") == "OK"
-    assert files.manifest.history == []
+    assert files.manifest.history_files == []
     files.close()
     assert len(os.listdir("appendonlydir")) == 3
 
@@ -182,9 +182,9 @@ def test_aof_retries_after_short_writes_write_every_command_once(
     notes = [b"note %03d" % number for number in range(200)]
     disk.capacity = disk.offered_bytes = 0
     for note in notes:
-        files.buffer.note(note)
+        files.buffer.write_annotation(note)
         files.flush()
-    expected = b"".join(map(encode_note_lines, notes))
+    expected = b"".join(map(encode_shard_record_lines, notes))
     assert disk.offered_bytes == files.pending_bytes == len(expected), "retries copy the backlog"
     for disk.capacity in (5, 100, 101, 1000, len(expected)):
         assert node.machine.persistence.aof_write_error is not None
@@ -197,13 +197,13 @@ def test_aof_retries_after_short_writes_write_every_command_once(
 def test_short_aof_write_after_restart_keeps_earlier_commands(
     node: MemoryNode, files: AofFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    files.buffer.note(b"before")
+    files.buffer.write_annotation(b"before")
     files.flush()
     files.close()
     reopened = AofFiles(node.machine, Disk())
     reopened.load_manifest()
     reopened.open_at_start()
-    reopened.buffer.note(b"after")
+    reopened.buffer.write_annotation(b"after")
     with monkeypatch.context() as patch:
         write = reopened.disk.write
         patch.setattr(reopened.disk, "write", lambda descriptor, data: write(descriptor, data[:3]))
@@ -211,17 +211,17 @@ def test_short_aof_write_after_restart_keeps_earlier_commands(
     assert reopened.pending_bytes
     reopened.flush()
     reopened.close()
-    expected = encode_note_lines(b"before") + encode_note_lines(b"after")
+    expected = encode_shard_record_lines(b"before") + encode_shard_record_lines(b"after")
     assert Path("appendonlydir/appendonly.aof.1.incr.aof").read_bytes() == expected
 
 
 def test_old_incr_aof_is_synced_before_manifest_lists_new_one(
     files: AofFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    increment = files.plan_increment()
+    increment = files.plan_new_incremental_file()
     assert increment is not None
-    increment.prepare()
-    files.buffer.note(b"written while the new increment was being prepared")
+    increment.sync_old_and_create_files()
+    files.buffer.write_annotation(b"written while the new increment was being prepared")
     files.flush()
     old = Path("appendonlydir/appendonly.aof.1.incr.aof").stat()
     steps, rename = [], files.disk.rename
@@ -244,12 +244,12 @@ def test_old_incr_aof_is_synced_before_manifest_lists_new_one(
 def test_restart_fsyncs_aof_written_by_previous_process(
     node: MemoryNode, files: AofFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    files.buffer.note(b"never synced")
+    files.buffer.write_annotation(b"never synced")
     files.flush()
     reopened, synced = AofFiles(node.machine, Disk()), list[int]()
     monkeypatch.setattr(reopened.disk, "sync", synced.append)
     reopened.load_manifest()
     reopened.open_at_start()
-    assert synced == [reopened.descriptor]
+    assert synced == [reopened.incremental_file_descriptor]
     reopened.close()
     files.close()

@@ -28,11 +28,11 @@ class SlowDisk(Disk):
 
     def __init__(self) -> None:
         self.fsync_released = threading.Event()
-        self.count = 0
+        self.fsync_count = 0
 
     def sync(self, descriptor: int) -> None:
         if threading.current_thread() is not threading.main_thread():
-            self.count += 1
+            self.fsync_count += 1
             assert self.fsync_released.wait(timeout=60)
 
 
@@ -86,7 +86,7 @@ def test_appendfsync_always_batches_fsyncs_and_holds_only_dependent_replies(
 
     wait_for(have_all_heard)
     assert [*received.values()] == [OK, OK, b"$1\r\n2\r\n"]
-    assert disk.count == 2, "one for the first write, one for the rest"
+    assert disk.fsync_count == 2, "one for the first write, one for the rest"
 
 
 @pytest.mark.parametrize("policy", ["always", "everysec"])
@@ -115,7 +115,10 @@ def test_aof_buffer_is_bounded_while_fsync_is_stalled(
         plane.serve_until(0)
         received += writer.read_available()
         assert policy != "always" or state.fsynced_aof_position >= received.count(OK) * 1000
-        return received == OK * 50 and state.fsynced_aof_position == state.files.aof_position()
+        return (
+            received == OK * 50
+            and state.fsynced_aof_position == state.files.aof_total_appended_bytes()
+        )
 
     wait_for(is_all_synced)
 
@@ -149,5 +152,5 @@ def test_stopping_node_starts_no_background_persistence_work(
     monkeypatch.setattr(aof_files, "_SYNC_EVERY_S", 0)
     plane.close_all()
     files.close()
-    assert node.machine.persistence.fsynced_aof_position == files.aof_position()
+    assert node.machine.persistence.fsynced_aof_position == files.aof_total_appended_bytes()
     assert not [*tmp_path.glob("temp*")]

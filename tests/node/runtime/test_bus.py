@@ -21,7 +21,7 @@ from ...support.faulty_disk import FaultyDisk
 def test_noncritical_nodes_conf_save_is_retried_until_disk_has_space(tmp_path: Path) -> None:
     node = node_serving_slots([1])
     assert node.machine.cluster is not None
-    stored = node.machine.cluster.core.stored()
+    stored = node.machine.cluster.core.to_stored_cluster()
     path, log = tmp_path / "nodes.conf", tmp_path / "log"
     file = NodesFile(str(path), FaultyDisk(1, "ENOSPC", times=3))
     bus = Bus(node.machine, RedisLog(str(log)), file)
@@ -32,8 +32,8 @@ def test_noncritical_nodes_conf_save_is_retried_until_disk_has_space(tmp_path: P
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(bus.run, [listener])
                 await trio.testing.wait_all_tasks_blocked()
-                bus.save(stored, must_sync=False)
-                assert bus.try_to_save(stored, must_sync=True) == os.strerror(errno.ENOSPC)
+                bus.save_nodes_conf(stored, must_sync=False)
+                assert bus.try_save_nodes_conf(stored, must_sync=True) == os.strerror(errno.ENOSPC)
                 assert not path.exists()
                 # Virtual time.
                 await trio.sleep(60)
@@ -54,9 +54,9 @@ async def test_bus_flush_sends_in_order_regardless_of_writer_task_state(tmp_path
     bus._links[1] = link
     ours, theirs = sockets.open_pair()
     theirs.setblocking(False)
-    with theirs, trio.socket.from_stdlib_socket(ours) as link.plain_socket:
+    with theirs, trio.socket.from_stdlib_socket(ours) as link.unencrypted_socket:
         async with trio.open_nursery() as nursery:
-            stream = trio.SocketStream(link.plain_socket)
+            stream = trio.SocketStream(link.unencrypted_socket)
             nursery.start_soon(bus._write, link, stream, nursery.cancel_scope)
             # trio runs its tasks in a random order.
             for _ in range(200):

@@ -37,7 +37,7 @@ def test_certificate_serial_and_expiry_are_reported_for_each_tls_role(
         "server": expected_certificate(made[0].cert_chain_pems[0]),
         "client": expected_certificate(made[1].cert_chain_pems[0]),
     }
-    assert own["server"].expires_s == expires.timestamp()
+    assert own["server"].expires_at_s == expires.timestamp()
     assert certificates_in_use(config) == own
     config.load(f"tls-ca-cert-file {tmp_path}/ca")
     assert certificates_in_use(config) == {**own, "ca": expected_certificate(authority.cert_pem)}

@@ -103,14 +103,14 @@ class ThreeShards:
                 assert part.slot is not None
                 node = self.nodes[part.slot % 3]
                 node.session.use_protocol(protocol)
-                reply = node.receive(*part.commands)
+                reply = node.send_undecoded(*part.commands)
                 if not reply:
                     node.advance(1)
                     node.tick()
                     reply = b"".join(node.session.outbox)
                     node.session.outbox.clear()
                 replies.append(reply)
-            answer = answer.merge(replies)
+            answer = answer.merge_replies(replies)
         assert answer is not None
         return decode_replies(answer)[0]
 
@@ -123,7 +123,7 @@ def test_cross_slot_commands_match_single_node_replies_and_data(protocol: int) -
         args = line.split()
         assert one.call(*args) == several.owner(args[1]).call(*args)
     for line in REQUESTS.splitlines():
-        expected_bytes = one.receive(line.split())
+        expected_bytes = one.send_undecoded(line.split())
         if not expected_bytes:
             one.advance(1000)
             one.tick()
@@ -160,7 +160,7 @@ def test_cross_slot_copy_preserves_remaining_ttl(left: int, ttl: bytes | None) -
         nodes.commands[b"COPY"], b"COPY a b".split(), lambda: nodes.scratch_server, RESP2
     )
     assert plan is not None
-    restoring = plan.merge([b"$1\r\nx\r\n", b":%d\r\n" % left])
+    restoring = plan.merge_replies([b"$1\r\nx\r\n", b":%d\r\n" % left])
     if ttl is None:
         assert restoring == b":0\r\n", "it has expired since DUMP"
     else:
@@ -177,13 +177,13 @@ def test_cross_slot_blpop_polls_with_backoff_until_key_has_elements() -> None:
     assert plan is not None
     pauses = []
     for _ in range(6):
-        later = plan.merge([b":0\r\n", b":0\r\n"])
+        later = plan.merge_replies([b":0\r\n", b":0\r\n"])
         assert isinstance(later, RequestPlan)
         plan = later
         pauses.append(plan.delay_ms)
     assert pauses == [10, 20, 40, 80, 100, 100]
-    popping = plan.merge([b":0\r\n", b":1\r\n"])
+    popping = plan.merge_replies([b":0\r\n", b":1\r\n"])
     assert isinstance(popping, RequestPlan)
     assert [part.commands for part in popping.parts] == [[[b"BLPOP", b"b", b"0.001"]]]
     # Another client was faster.
-    assert isinstance(popping.merge([b"*-1\r\n"]), RequestPlan)
+    assert isinstance(popping.merge_replies([b"*-1\r\n"]), RequestPlan)

@@ -14,7 +14,7 @@ import trio
 from clustrio.node.client.topology import Topology
 from clustrio.node.config import Config
 from clustrio.node.migration.transfers import KeyTransfers
-from clustrio.node.runtime.clients.containment import FATAL_BUGS_VARIABLE
+from clustrio.node.runtime.clients.containment import FATAL_BUGS_ENV_VAR
 from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.clients.tls_handshakes import TlsHandshakeQueue
 from clustrio.node.runtime.cluster.key_transfer import KeySender
@@ -25,7 +25,7 @@ from clustrio.node.runtime.http.connection import HttpConnection
 from clustrio.node.runtime.server import Server
 from clustrio.node.runtime.system.log import RedisLog
 from clustrio.tools.admin.connection import ConnectionOptions
-from clustrio.tools.local.cluster import THREADS, LocalCluster
+from clustrio.tools.local.cluster import THREADS_MODE, LocalCluster
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.proxy.pubsub import ChannelListener
 from clustrio.tools.proxy.server import open_proxy
@@ -49,12 +49,12 @@ def raise_injected_error(*_: object, **__: object) -> NoReturn:
 
 @pytest.fixture(autouse=True)
 def _disable_fatal_bugs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv(FATAL_BUGS_VARIABLE)
+    monkeypatch.delenv(FATAL_BUGS_ENV_VAR)
 
 
 def new_cluster() -> LocalCluster:
     options = {"cluster-forward": "yes"}
-    return LocalCluster(2, 0, mode=THREADS, node_timeout_ms=60_000, options=options)
+    return LocalCluster(2, 0, mode=THREADS_MODE, node_timeout_ms=60_000, options=options)
 
 
 @pytest.fixture(scope="module")
@@ -95,7 +95,7 @@ def test_bug_in_forwarding_closes_only_affected_connection(
 def test_bug_during_migrate_leaves_no_key_locked(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(KeySender, "_attempt", raise_injected_error)
+    monkeypatch.setattr(KeySender, "_attempt_transfer", raise_injected_error)
     with closing(client_of(cluster.nodes[0])) as client:
         client.call("SET", "b", 1)
         assert client.call(*MIGRATE).text.startswith(b"IOERR")
@@ -113,16 +113,16 @@ def test_uncontained_bugs_crash_node_with_logged_error(
             monkeypatch.setattr(KeyTransfers, "_delete_confirmed_and_reply", raise_injected_error)
             args = MIGRATE
         elif case == "a pass in a task":
-            serve = DataPlane.serve
+            serve = DataPlane.run_one_pass
 
             def serve_with_bug(plane: DataPlane, events: list[tuple[int, int]]) -> None:
                 with pytest.MonkeyPatch.context() as patch:
                     patch.setattr(plane, "_complete", raise_injected_error)
                     serve(plane, events)
 
-            monkeypatch.setattr(DataPlane, "serve", serve_with_bug)
+            monkeypatch.setattr(DataPlane, "run_one_pass", serve_with_bug)
         else:
-            monkeypatch.setenv(FATAL_BUGS_VARIABLE, "1")
+            monkeypatch.setenv(FATAL_BUGS_ENV_VAR, "1")
             monkeypatch.setattr(forwarding, "resume_client", raise_injected_error)
         client.send(*args)
         wait_for(lambda: "The node failed" in cluster.nodes[0].log())

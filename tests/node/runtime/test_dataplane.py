@@ -50,7 +50,7 @@ def test_replies_are_sent_only_after_all_requests_of_pass_have_run(
         # All requests of this pass have been executed.
         assert plane.machine.keyspace.database(0).get(b"2") == b"v"
 
-    plane.before_sending = before_sending
+    plane.before_sending_replies = before_sending
     for number, client in enumerate(clients):
         client.send(b"SET %d v\r\n" % number)
     run_pass(plane)
@@ -66,7 +66,7 @@ def test_clients_are_served_with_and_without_epoll(
     plane: DataPlane, clients: list[SocketPairClient], has_epoll: bool
 ) -> None:
     if not has_epoll:
-        plane.epoll = -1
+        plane.epoll_fd = -1
     for client in clients:
         client.send(b"*1\r\n$4\r\nPING\r\n")
     assert plane.serve_until(0)
@@ -79,7 +79,7 @@ def test_before_sending_hook_also_precedes_replies_to_unblocked_clients(
 ) -> None:
     waiting, pushing, _ = clients
     order: list[bytes] = []
-    plane.before_sending = lambda: order.append(waiting.read_available())
+    plane.before_sending_replies = lambda: order.append(waiting.read_available())
     waiting.send(b"BLPOP list 0\r\n")
     run_pass(plane)
     pushing.send(b"RPUSH list a\r\n")
@@ -202,7 +202,7 @@ def test_soft_output_limit_disconnects_client_without_further_traffic(
     for passed_ms, is_connected in ((2000, True), (1, False)):
         machine.clock.now_ms += passed_ms
         machine.tick(lambda: False)
-        plane.flush_awake()
+        plane.flush_woken_clients()
         assert (client.session.transport is not None) is is_connected
 
 
@@ -240,7 +240,7 @@ def make_ping_busy(plane: DataPlane, session: Session) -> EventLog:
     """Make each PING from `session` serve other clients before it replies, as a long-running
     command does.
     """
-    command = plane.machine.gate.commands[b"PING"]
+    command = plane.machine.gate.commands_by_original_name[b"PING"]
     original = command.function
     events = EventLog()
 
@@ -249,7 +249,7 @@ def make_ping_busy(plane: DataPlane, session: Session) -> EventLog:
             events.append("begin")
             on_begin, events.on_begin = events.on_begin, list
             on_begin()
-            plane.serve_while_busy(session)
+            plane.serve_during_long_command(session)
             events.append("end")
         else:
             events.append("other")
@@ -272,7 +272,7 @@ def test_other_clients_are_served_during_long_running_command(
     other.send(b"*1\r\n$4\r\nPING\r\n")
     # The busy command sees both requests, but must not run the one from its own client.
     order.on_begin = lambda: busy.send(b"*1\r\n$4\r\nPING\r\n")
-    plane.serve(events)
+    plane.run_one_pass(events)
     assert order == ["begin", "other", "end"]
     assert other.read_available() == b"+PONG\r\n"
     assert busy.read_available() == b"+PONG\r\n"
@@ -288,7 +288,7 @@ def test_replies_stay_in_order_during_long_running_command(
     other.send(b"ECHO first\r\n")
     busy.send(b"PING\r\n")
     events = sorted(plane.poller.poll(0), key=lambda event: event[0] == busy.session.descriptor)
-    command = plane.machine.gate.commands[b"ECHO"]
+    command = plane.machine.gate.commands_by_original_name[b"ECHO"]
     original = command.function
 
     def echo(caller: Session, args: list[bytes]) -> bytes:
@@ -298,7 +298,7 @@ def test_replies_stay_in_order_during_long_running_command(
         return original(caller, args)
 
     command.function = echo
-    plane.serve(events)
+    plane.run_one_pass(events)
     assert other.read_available() == b"$5\r\nfirst\r\n$6\r\nsecond\r\n"
     assert busy.read_available() == b"+PONG\r\n"
 
@@ -311,7 +311,9 @@ def test_request_read_before_long_running_command_runs_before_later_ones(
     busy.send(b"PING\r\n")
     other.send(b"ECHO first\r\n")
     order.on_begin = lambda: other.send(b"ECHO second\r\n")
-    plane.serve(sorted(plane.poller.poll(0), key=lambda event: event[0] != busy.session.descriptor))
+    plane.run_one_pass(
+        sorted(plane.poller.poll(0), key=lambda event: event[0] != busy.session.descriptor)
+    )
     assert order == ["begin", "end"]
     assert other.read_available() == b"$5\r\nfirst\r\n$6\r\nsecond\r\n"
 
@@ -324,7 +326,7 @@ def test_client_killed_during_long_command_is_closed_after_it_finishes(
     busy.send(b"PING\r\n")
     events = plane.poller.poll(0)
     other.send(b"CLIENT KILL ID %d\r\n" % busy.session.id)
-    plane.serve(events)
+    plane.run_one_pass(events)
     assert order == ["begin", "end"]
     assert other.read_available() == b":1\r\n"
     assert busy.session.transport is None
@@ -346,8 +348,8 @@ def test_data_plane_calls_registered_readers_until_they_are_removed(plane: DataP
     run_pass(plane)
     assert received == [b"one"]
     theirs.send(b"two")
-    session = plane.machine.connect("127.0.0.1:1", "127.0.0.1:2")
-    plane.serve_while_busy(session)
+    session = plane.machine.connect_client("127.0.0.1:1", "127.0.0.1:2")
+    plane.serve_during_long_command(session)
     assert (received, busy) == ([b"one", b"two"], [False, True])
     plane.remove_reader(ours.fileno())
     plane.remove_reader(ours.fileno())
@@ -369,7 +371,7 @@ def test_already_read_requests_are_served_during_long_running_command(plane: Dat
     # starts.
     events = sorted(plane.poller.poll(0), key=lambda event: event[0] != busy.session.descriptor)
     order.on_begin = lambda: others[0].send(b"*2\r\n$4\r\nECHO\r\n$4\r\nnext\r\n")
-    plane.serve(events)
+    plane.run_one_pass(events)
     assert order == ["begin", *["other"] * len(others), "end"]
     received = [client.read_available() for client in many_clients]
     assert received[1] == b"+PONG\r\n$4\r\nnext\r\n"
@@ -411,20 +413,20 @@ def test_writes_waiting_for_snapshot_run_even_if_client_disconnects(
 ) -> None:
     machine, client, keys = plane.machine, clients[0], [b"a", b"b", b"c"]
     fill = "for i = 1, 200 do redis.call('RPUSH', KEYS[1], string.rep('x', 1000)) end"
-    session = machine.connect("test:0", "test:0")
+    session = machine.connect_client("test:0", "test:0")
     for key in keys:
-        machine.receive(session, encode_command([b"EVAL", fill.encode(), b"1", key]))
-    machine.snapshots.begin(RdbLayout(RdbMetadata()), tuple)
+        machine.process_input(session, encode_command([b"EVAL", fill.encode(), b"1", key]))
+    machine.snapshots.start_offset(RdbLayout(RdbMetadata()), tuple)
     client.send(b"".join(b"RPUSH %b last\r\n" % key for key in keys))
-    plane.serve(plane.poller.poll(0))
+    plane.run_one_pass(plane.poller.poll(0))
     assert client.session.wait is not None
     client.socket.shutdown(socket.SHUT_WR if takes_replies else socket.SHUT_RDWR)
     for _ in range(2):
-        plane.serve(plane.poller.poll(0))
+        plane.run_one_pass(plane.poller.poll(0))
     for _ in keys:
         machine.chores.run_until(bool)
-        plane.flush_awake()
-    assert machine.receive(session, b"LLEN a\r\nLLEN b\r\nLLEN c\r\n") == b":201\r\n" * 3
+        plane.flush_woken_clients()
+    assert machine.process_input(session, b"LLEN a\r\nLLEN b\r\nLLEN c\r\n") == b":201\r\n" * 3
     if takes_replies:
         assert client.read_available() == b":201\r\n" * 3
     assert client.session.transport is None
@@ -436,7 +438,7 @@ def test_client_woken_twice_gets_replies_before_quit_closes_it(
     blocked, other, _ = clients
     blocked.send(b"BLPOP list 0\r\nQUIT\r\n")
     run_pass(plane)
-    blocked.session.wake()
+    blocked.session.notify_runtime()
     other.send(b"RPUSH list v\r\n")
     run_pass(plane)
     assert blocked.read_available() == b"*2\r\n$4\r\nlist\r\n$1\r\nv\r\n" + OK

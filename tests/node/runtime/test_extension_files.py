@@ -20,7 +20,9 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     are undone afterward.
     """
     for name in ("guard", "is_monitored"):
-        monkeypatch.setattr(THREAD_STATE.running, name, getattr(THREAD_STATE.running, name))
+        monkeypatch.setattr(
+            THREAD_STATE.running_command, name, getattr(THREAD_STATE.running_command, name)
+        )
     path = tmp_path / "mine.py"
     path.write_text("print('running')\n")
     path.chmod(0o644)

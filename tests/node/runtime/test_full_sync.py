@@ -30,7 +30,7 @@ async def server_with_stalled_full_sync(tmp_path: Path) -> AsyncIterator[Server]
         assert state.is_saving
         yield server
         # The sync must end even though the replica reads nothing.
-        await wait_until(lambda: state.run is None and not peers)
+        await wait_until(lambda: state.background_save is None and not peers)
 
 
 async def test_flushall_aborts_full_sync_in_progress(tmp_path: Path) -> None:
@@ -40,7 +40,7 @@ async def test_flushall_aborts_full_sync_in_progress(tmp_path: Path) -> None:
 
 async def test_lowering_repl_timeout_aborts_already_stalled_full_sync(tmp_path: Path) -> None:
     async with server_with_stalled_full_sync(tmp_path) as server:
-        server.config.put(Config.repl_timeout, 0)
+        server.config.set_without_hooks(Config.repl_timeout, 0)
 
 
 async def test_replica_state_is_wait_bgsave_during_diskless_sync(tmp_path: Path) -> None:

@@ -37,7 +37,7 @@ def test_gc_young_generation_stays_small_when_values_are_replaced(node: MemoryNo
 def test_gc_chore_does_not_run_without_writes(node: MemoryNode) -> None:
     gc.collect(0)
     node.tick()
-    assert not node.machine.chores["garbage_collection"].steps
+    assert not node.machine.chores["garbage_collection"].step_count
 
 
 def test_gc_chore_does_not_run_if_host_program_disabled_gc(node: MemoryNode) -> None:
@@ -45,4 +45,4 @@ def test_gc_chore_does_not_run_if_host_program_disabled_gc(node: MemoryNode) -> 
     values: list[list[int]] = [[] for _ in range(20_000)]
     node.machine.keyspace.effects.dirty += len(values)
     node.tick()
-    assert not node.machine.chores["garbage_collection"].steps
+    assert not node.machine.chores["garbage_collection"].step_count

@@ -27,7 +27,7 @@ class FakeDurableLog:
     """A fake log whose end offset advances by one for each run of commands that is appended."""
 
     def __init__(self) -> None:
-        self.interest = ConsumerInterest(events=False, on_encoded_commands=self.on_run)
+        self.interest = ConsumerInterest(wants_events=False, on_encoded_commands=self.on_run)
         self.end_offset = 0
         #: The log's end offset after the first write of each marker, which is a number in angle
         #: brackets.
@@ -44,7 +44,7 @@ class FakeDurableLog:
         for command in batch.commands:
             self.on_run(command.database, b" ".join(command.args))
 
-    def end_pass(self) -> tuple[int, int]:
+    def offsets_at_pass_end(self) -> tuple[int, int]:
         if self.needs_proof:
             self.end_offset += 1
             return self.end_offset, self.end_offset
@@ -65,7 +65,7 @@ def plane(log: FakeDurableLog) -> Iterator[DataPlane]:
     node = node_without_effect_recording()
     plane = DataPlane(node.machine)
     plane.machine.keyspace.effects.add_consumer(log)
-    plane.hold(log)
+    plane.set_reply_hold_guard(log)
     yield plane
     plane.close_all()
 
@@ -98,7 +98,7 @@ def test_replies_are_held_until_writes_they_reveal_are_durable(
     assert send_and_run_pass(plane, other, "PING") == b"+PONG\r\n"
     assert send_and_run_pass(plane, writer, "PING") == b"", "it comes after the reply to SET"
     assert plane.held_reply_count == 3
-    plane.release(log.end_offset)
+    plane.release_held_replies(log.end_offset)
     assert (writer.read_available(), reader.read_available()) == (OK + b"+PONG\r\n", b"$1\r\nv\r\n")
     assert plane.held_reply_count == 0
     assert send_and_run_pass(plane, reader, "GET key") == b"$1\r\nv\r\n"
@@ -117,18 +117,18 @@ def test_read_reply_is_held_only_for_pending_writes_to_its_keys(
         == b"$1\r\nv\r\n*2\r\n$1\r\nv\r\n$-1\r\n"
     )
     assert send_and_run_pass(plane, reader, "MGET old key") == b""
-    plane.release(log.end_offset)
+    plane.release_held_replies(log.end_offset)
     assert (writer.read_available(), reader.read_available()) == (
         OK,
         b"*2\r\n$1\r\nv\r\n$1\r\nv\r\n",
     )
     # A write that the node makes on its own, such as an expiration, counts as a write to all keys.
     assert send_and_run_pass(plane, writer, "SET key w PX 1") == b""
-    plane.release(log.end_offset)
+    plane.release_held_replies(log.end_offset)
     time.sleep(0.005)  # It has expired then, by the system's clock.
     assert send_and_run_pass(plane, reader, "GET key") == b"", "its deletion may not last"
     assert send_and_run_pass(plane, reader, "GET old") == b""
-    plane.release(log.end_offset)
+    plane.release_held_replies(log.end_offset)
     assert reader.read_available() == b"$-1\r\n$1\r\nv\r\n"
 
 
@@ -138,7 +138,7 @@ def test_held_replies_are_released_in_order_up_to_given_offset(
     first, second, third = clients
     for client, request in ((first, "INCR n"), (second, "INCR n"), (first, "INCR n")):
         assert send_and_run_pass(plane, client, request) == b""
-    plane.release(log.end_offset - 1)
+    plane.release_held_replies(log.end_offset - 1)
     assert (first.read_available(), second.read_available()) == (b":1\r\n", b":2\r\n")
     # Unusual requests, which Python runs, keep their order, too.
     assert (
@@ -146,7 +146,7 @@ def test_held_replies_are_released_in_order_up_to_given_offset(
         == b""
     )
     assert send_and_run_pass(plane, third, "EVAL return(redis.call('GET','n')) 0") == b""
-    plane.release(log.end_offset)
+    plane.release_held_replies(log.end_offset)
     received = b":3\r\n$3\r\nint\r\n+OK\r\n+QUEUED\r\n*1\r\n$1\r\n3\r\n$1\r\nx\r\n"
     assert (first.read_available(), third.read_available()) == (received, b"$1\r\n3\r\n")
 
@@ -159,7 +159,7 @@ def test_reads_without_lease_are_held_until_leadership_is_confirmed(
     assert send_and_run_pass(plane, reader, "GET key") == b""
     end = log.end_offset
     assert send_and_run_pass(plane, other, "PING") == b"+PONG\r\n"
-    plane.release(end)
+    plane.release_held_replies(end)
     assert reader.read_available() == b"$-1\r\n"
 
 
@@ -170,11 +170,11 @@ def test_pubsub_messages_and_errors_are_not_held_unless_behind_held_reply(
     assert send_and_run_pass(plane, subscriber, "SUBSCRIBE news") != b""
     assert send_and_run_pass(plane, blocked, "BLPOP list 0") == b""
     assert send_and_run_pass(plane, writer, "PUBLISH news x", "RPUSH list a") == b""
-    plane.flush_awake()
+    plane.flush_woken_clients()
     assert subscriber.read_available().endswith(b"$4\r\nnews\r\n$1\r\nx\r\n")
     assert send_and_run_pass(plane, writer, "NONSENSE") == b""
     assert blocked.read_available() == b"", "the element may come back"
-    plane.release(1 << 40)
+    plane.release_held_replies(1 << 40)
     assert writer.read_available().startswith(b":1\r\n:1\r\n-ERR unknown command")
     assert blocked.read_available() == b"*2\r\n$4\r\nlist\r\n$1\r\na\r\n"
     assert send_and_run_pass(plane, writer, "NONSENSE").startswith(b"-ERR unknown command")
@@ -202,9 +202,9 @@ def test_unblocked_clients_reply_is_held_even_if_writer_disabled_replies(
     assert send_and_run_pass(plane, blocked, blocking) == b""
     assert send_and_run_pass(plane, writer, f"CLIENT REPLY {silence}") == b""
     assert send_and_run_pass(plane, writer, write) == b""
-    plane.flush_awake()
+    plane.flush_woken_clients()
     assert blocked.read_available() == b""
-    plane.release(log.end_offset)
+    plane.release_held_replies(log.end_offset)
     assert b"element" in blocked.read_available()
 
 
@@ -215,9 +215,9 @@ def test_blpop_reply_is_held_for_write_even_after_pipelined_ping_reply(
     writer, blocked, _ = clients
     assert send_and_run_pass(plane, blocked, "PING", "BLPOP key 0") == b"+PONG\r\n"
     assert send_and_run_pass(plane, writer, "RPUSH key element") == b""
-    plane.flush_awake()
+    plane.flush_woken_clients()
     assert blocked.read_available() == b""
-    plane.release(log.end_offset)
+    plane.release_held_replies(log.end_offset)
     assert b"element" in blocked.read_available()
 
 
@@ -245,7 +245,7 @@ def test_reply_is_held_unless_command_is_known_to_reveal_no_data(
         args = spec.full_name.split("|")
         args += ["n"] * (abs(spec.arity) - len(args))
         assert send_and_run_pass(plane, reader, " ".join(args)) == b"", args
-        plane.release(log.end_offset)
+        plane.release_held_replies(log.end_offset)
         for client in (writer, reader):
             client.socket.close()
         run_pass(plane)
@@ -261,10 +261,10 @@ def test_quit_and_half_close_wait_for_held_replies_but_kill_does_not(
     quitting.send(b"QUIT\r\n")
     run_pass(plane)
     killed.session.close(after_reply=False)
-    plane.flush_awake()
+    plane.flush_woken_clients()
     assert killed.socket.recv(1) == b""
     assert half_closed.session.transport is not None
-    plane.release(log.end_offset)
+    plane.release_held_replies(log.end_offset)
     run_pass(plane)
     assert (half_closed.read_available(), quitting.read_available()) == (b":1\r\n", b":2\r\n" + OK)
     assert half_closed.session.transport is quitting.session.transport is None
@@ -278,10 +278,10 @@ def test_releasing_held_replies_in_same_pass_as_quit_loses_none(
     # The compiled core leaves inline requests to Python, which then sends the released replies.
     client.send(b"INCR n\r\n")
     plane.serve_until(0)
-    plane.before_sending = partial(plane.release, log.end_offset)
+    plane.before_sending_replies = partial(plane.release_held_replies, log.end_offset)
     received = send_and_run_pass(plane, client, last, "QUIT")
-    plane.before_sending = None
-    plane.release(log.end_offset)
+    plane.before_sending_replies = None
+    plane.release_held_replies(log.end_offset)
     assert received + client.read_available() == b":1\r\n" + reply + OK
     assert client.session.transport is None
 
@@ -295,7 +295,7 @@ def test_discarding_held_replies_closes_their_connections(
     gone.socket.close()
     run_pass(plane)
     plane.close_waiting_clients()
-    plane.release(log.end_offset)
+    plane.release_held_replies(log.end_offset)
     assert writer.socket.recv(1) == b""
     assert send_and_run_pass(plane, other, "GET n") == b"$1\r\n3\r\n"
 
@@ -311,11 +311,11 @@ def test_client_over_held_reply_limit_is_not_read_until_release(
         assert send_and_run_pass(plane, client, "INCR n") == b""
     assert plane.machine.keyspace.database(0).get(b"n") == b"1"
     assert not plane.poller.poll(0), "the poller does not wake us up in vain"
-    plane.release(log.end_offset)
+    plane.release_held_replies(log.end_offset)
     received = b""
     while not received.endswith(b":4\r\n"):
         run_pass(plane)
-        plane.release(log.end_offset)
+        plane.release_held_replies(log.end_offset)
         received += client.read_available()
     assert len(received) > HELD_REPLY_MAX_BYTES
 
@@ -324,7 +324,7 @@ def test_disabling_reply_holding_releases_all_replies(
     plane: DataPlane, clients: list[SocketPairClient]
 ) -> None:
     assert send_and_run_pass(plane, clients[0], "INCR n") == b""
-    plane.hold(None)
+    plane.set_reply_hold_guard(None)
     assert clients[0].read_available() == b":1\r\n"
     assert send_and_run_pass(plane, clients[1], "INCR n") == b":2\r\n"
 
@@ -366,12 +366,12 @@ def test_random_workload_reveals_only_durable_writes_and_loses_no_replies(
         plane.serve_until(0)
         if rng.random() < 0.4:
             safe = rng.randint(safe, log.end_offset)
-            plane.release(safe)
+            plane.release_held_replies(safe)
         for number, client in enumerate(clients):
             new = client.read_available()
             received[number] += new
             assert all(log.offset_by_marker[number] <= safe for number in markers_in(new)), new
-    plane.release(log.end_offset)
+    plane.release_held_replies(log.end_offset)
     for number, client in enumerate(clients):
         replies = decode_replies(received[number] + client.read_available())
         assert len(replies) == sent[number]

@@ -93,15 +93,15 @@ def test_http_client_that_pipelines_too_much_input_is_disconnected(client: FakeH
     client.send(_request())
     for _ in range(30):
         client.send(_request(b"PUT", body=_VALUE))
-    assert client.session.close_now
+    assert client.session.is_closing_now
 
 
 def test_partial_http_request_counts_toward_maxmemory_clients(client: FakeHttpClient) -> None:
     client.node.call("CONFIG", "SET", "maxmemory-clients", 400_000)
     client.send(_request(b"PUT", body=_VALUE)[:300_000])
-    assert not client.session.close_now
+    assert not client.session.is_closing_now
     client.send(_VALUE[:100_000])
-    assert client.session.close_now
+    assert client.session.is_closing_now
 
 
 def test_unauthenticated_http_client_has_smaller_pipelining_limit(client: FakeHttpClient) -> None:
@@ -111,8 +111,8 @@ def test_unauthenticated_http_client_has_smaller_pipelining_limit(client: FakeHt
         each.session.output_bytes = 1  # It doesn't read.
         for _ in range(20):
             assert each.send(_request() * 30) == b""
-    assert unauthenticated.session.close_now
-    assert not client.session.close_now
+    assert unauthenticated.session.is_closing_now
+    assert not client.session.is_closing_now
 
 
 def test_large_http_request_gets_early_401_unless_authenticated(client: FakeHttpClient) -> None:
@@ -140,7 +140,7 @@ def test_health_endpoint_fails_on_stale_replica_or_cluster_down() -> None:
     assert b"lost its primary" in ask(node)
     assert b'"ok"' in ask(node_serving_slots(range(16384)))
     unconfigured = MemoryNode(cluster_enabled="yes")
-    unconfigured.machine.join(SilentBus(), None)
+    unconfigured.machine.enable_cluster_mode(SilentBus(), None)
     assert b"cluster is down" in ask(unconfigured)
 
 
@@ -172,7 +172,7 @@ def test_http_connection_lingers_after_error_response_before_closing(
 def test_connection_close_header_closes_connection_after_response(client: FakeHttpClient) -> None:
     response = client.send(_request(extra_headers=b"Connection: close\r\n"))
     assert b"\r\nConnection: close\r\n" in response
-    assert client.session.close_after_reply
+    assert client.session.closes_after_reply
 
 
 def test_http_request_with_wrong_password_gets_401_and_has_no_effect(
@@ -199,7 +199,7 @@ def test_http_without_password_rejects_non_local_host_header(client: FakeHttpCli
 def test_rejected_http_connection_gets_one_error_response() -> None:
     client = FakeHttpClient(MemoryNode(), HttpError(503, "BUSY", "wait"))
     assert client.send(_request() * 2).count(b"HTTP/1.1 503 ") == 1
-    client.connection.disconnect(client.session)
+    client.connection.disconnect_client(client.session)
     assert client.has_ended
     assert client.session.id not in client.node.machine.clients.sessions
 
@@ -231,7 +231,7 @@ def test_standalone_server_is_ready_unless_loading_or_out_of_sync() -> None:
     )
     node.machine.loading.is_active = False
     replication = node.machine.replication
-    replication.follow("127.0.0.1", 1)
+    replication.replicate_from("127.0.0.1", 1)
     assert "not connected" in _not_ready_reason(node)
     replication.on_link_state(LinkState.SYNC)
     assert "syncing" in _not_ready_reason(node)
@@ -243,7 +243,7 @@ def test_node_is_not_ready_while_shutting_down() -> None:
     node = MemoryNode()
     attach_replica(node)
     node.call("SET", "k", "v")
-    node.connect().receive(("SHUTDOWN",))
+    node.connect().send_undecoded(("SHUTDOWN",))
     assert "shutting down" in _not_ready_reason(node)
 
 
@@ -273,18 +273,18 @@ def test_http_get_fast_path_in_core_matches_python_responses(more: bytes) -> Non
     """
     node = node_without_effect_recording()
     client, plane = FakeHttpClient(node), DataPlane(node.machine)
-    plane.serve([])  # This sets the clock.
+    plane.run_one_pass([])  # This sets the clock.
     node.call("MSET", "text", 'a "b"', "a/b.c:d-e_f", "v", "bytes", b"\xff")
     node.call("SET", "volatile", "v", "PX", 5500)
     node.call("LPUSH", "list", "v")
     ours, theirs = sockets.open_pair()
     theirs.settimeout(60)
-    plane.add(ours, FakeHttpClient(node).connection)
+    plane.add_client(ours, FakeHttpClient(node).connection)
     keys = b"text text a/b.c:d-e_f none bytes volatile list te%78t text? text".split()
     for key in [*keys, b"k" * 250, b"k" * 251, b"", b"text HTTP/1.1\r\n\r\n"]:
         request = _request(extra_headers=more).replace(b"/k ", b"/%b " % key)
         theirs.send(request)
-        plane.serve(plane.poller.poll(0))
+        plane.run_one_pass(plane.poller.poll(0))
         assert theirs.recv(10_000) == client.send(request)
     plane.close_all()
     theirs.close()

@@ -11,7 +11,7 @@ import trio
 
 from clustrio.node.platforms import sockets
 from clustrio.node.runtime.clients.dataplane import DataPlane
-from clustrio.node.runtime.clients.idle import IdleClock
+from clustrio.node.runtime.clients.idle import ServeWhileIdleClock
 
 from ...support.memory_node import MemoryNode
 from ...support.waiting import GENEROUS_TIMEOUT_S
@@ -46,12 +46,12 @@ def serve_client_with_task(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(plane.run)
             nursery.start_soon(task)
-            plane.add(ours)
+            plane.add_client(ours)
             await trio.to_thread.run_sync(client, theirs)
             nursery.cancel_scope.cancel()
 
     with theirs:
-        trio.run(run, clock=IdleClock(plane), instruments=[steps])
+        trio.run(run, clock=ServeWhileIdleClock(plane), instruments=[steps])
 
 
 def ping(server: socket.socket) -> None:
@@ -60,7 +60,7 @@ def ping(server: socket.socket) -> None:
 
 
 def test_client_requests_do_not_wake_trio_tasks(plane: DataPlane) -> None:
-    if plane.epoll < 0:
+    if plane.epoll_fd < 0:
         pytest.skip("without epoll, trio sleeps by itself")
     steps = TaskStepCounter()
 
@@ -95,7 +95,7 @@ def test_long_command_delays_trio_timers_only_until_it_finishes(plane: DataPlane
             pass
         return b"+OK\r\n"
 
-    plane.machine.gate.commands[b"ECHO"].function = echo
+    plane.machine.gate.commands_by_original_name[b"ECHO"].function = echo
 
     def ask(server: socket.socket) -> None:
         server.sendall(b"*2\r\n$4\r\nECHO\r\n$1\r\nx\r\n")
@@ -112,7 +112,9 @@ def test_long_command_delays_trio_timers_only_until_it_finishes(plane: DataPlane
 def test_trio_task_woken_by_command_runs_immediately(plane: DataPlane) -> None:
     """A request can wake a task, whose next deadline may be far away."""
     is_woken = trio.Event()
-    plane.machine.gate.commands[b"ECHO"].function = lambda *_: is_woken.set() or b"+OK\r\n"
+    plane.machine.gate.commands_by_original_name[b"ECHO"].function = lambda *_: (
+        is_woken.set() or b"+OK\r\n"
+    )
     has_run = threading.Event()
 
     def ask(server: socket.socket) -> None:
@@ -171,8 +173,8 @@ def test_chore_that_is_not_due_still_runs_when_no_clients_are_active(
                     await is_done[0].wait()
             nursery.cancel_scope.cancel()
 
-    trio.run(run, clock=IdleClock(plane) if has_idle_clock else None)
-    assert chore.steps == 900
+    trio.run(run, clock=ServeWhileIdleClock(plane) if has_idle_clock else None)
+    assert chore.step_count == 900
 
 
 def test_continuous_client_traffic_takes_priority_until_chore_is_due(plane: DataPlane) -> None:
@@ -183,10 +185,10 @@ def test_continuous_client_traffic_takes_priority_until_chore_is_due(plane: Data
         theirs.send(b"never read")
         plane.add_reader(ours.fileno(), lambda: passes.append(None))
         chore.wake()
-        while chore.steps < 20:
+        while chore.step_count < 20:
             plane.serve_until(monotonic_ns() + 10**9)
         plane.remove_reader(ours.fileno())
-    assert len(passes) > chore.steps
+    assert len(passes) > chore.step_count
 
 
 def test_chores_do_not_run_during_busy_script(plane: DataPlane) -> None:
@@ -194,10 +196,10 @@ def test_chores_do_not_run_during_busy_script(plane: DataPlane) -> None:
     ours, theirs = sockets.open_pair()
     with theirs:
         chore.wake()
-        plane.serve_while_busy(plane.add(ours))
+        plane.serve_during_long_command(plane.add_client(ours))
         assert plane.scheduler.waiting_chores == [chore]
         plane.serve_until(0)
-        assert chore.steps == 1
+        assert chore.step_count == 1
         assert not plane.serve_until(0)
 
 
@@ -209,12 +211,12 @@ def test_call_soon_callback_runs_after_pass_and_ends_time_slice(plane: DataPlane
         calls.append("request")
         return b"+OK\r\n"
 
-    plane.machine.gate.commands[b"ECHO"].function = echo
+    plane.machine.gate.commands_by_original_name[b"ECHO"].function = echo
     ours, theirs = sockets.open_pair()
     with theirs:
-        plane.add(ours)
+        plane.add_client(ours)
         theirs.sendall(b"*2\r\n$4\r\nECHO\r\n$1\r\nx\r\n" * 2)
-        plane.scheduler.start_slice()
+        plane.scheduler.start_time_slice()
         assert plane.serve_until(monotonic_ns() + 10**15)
     assert calls == ["request", "request", "callback", "callback"]
     assert plane.scheduler.slice_deadline_ns == 0

@@ -26,7 +26,7 @@ async def test_migrate_connection_cache_can_be_cleared_while_connection_closes(
 
     stream.send_stream.close_hook = on_close
     unused = _Connection(stream)
-    unused.used_at_s = -math.inf
+    unused.last_used_s = -math.inf
     sender._cached_connections[Address("target", 6379)] = [unused]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(sender.run)

@@ -57,7 +57,7 @@ def _serve(plane: DataPlane, *requests: tuple[SocketPairClient, bytes]) -> None:
     for client, data in requests:
         assert client.socket.send(data) == len(data)
     events = [(client.session.descriptor, READABLE) for client, _ in requests]
-    plane.epoll, plane.poll = -1, lambda _: events
+    plane.epoll_fd, plane.poll = -1, lambda _: events
     plane.serve_until(0)
     plane.poll = plane.poller.poll
 
@@ -73,7 +73,7 @@ def _drain(plane: DataPlane, client: SocketPairClient) -> bytes:
 
 def _on_ping(plane: DataPlane, probe: Callable[[], bytes]) -> list[bytes]:
     """Call `probe` during each PING, and return the list of its results."""
-    command, seen = plane.machine.gate.commands[b"PING"], list[bytes]()
+    command, seen = plane.machine.gate.commands_by_original_name[b"PING"], list[bytes]()
 
     def ping(session: Session, args: list[bytes]) -> bytes:
         seen.append(probe())
@@ -86,7 +86,7 @@ def _on_ping(plane: DataPlane, probe: Callable[[], bytes]) -> list[bytes]:
 def _enable_reply_holding(plane: DataPlane) -> FakeDurableLog:
     log = FakeDurableLog()
     plane.machine.keyspace.effects.add_consumer(log)
-    plane.hold(log)
+    plane.set_reply_hold_guard(log)
     return log
 
 
@@ -146,7 +146,9 @@ def test_large_reply_is_not_sent_before_aof_flush(
 ) -> None:
     writer, reader, _ = clients
     seen: list[bytes] = []
-    plane.before_sending = lambda: seen.append(writer.read_available() + reader.read_available())
+    plane.before_sending_replies = lambda: seen.append(
+        writer.read_available() + reader.read_available()
+    )
     _serve(plane, (writer, _request("APPEND", "large", "!")), (reader, _request("GET", "large")))
     assert seen == [b""]
     assert reader.read_available() == bulk(_VALUE + b"!")
@@ -159,7 +161,7 @@ def test_large_reply_is_held_until_write_it_reveals_is_durable(
     log = _enable_reply_holding(plane)
     _serve(plane, (writer, _request("APPEND", "large", "!")), (reader, _request("GET", "large")))
     assert _drain(plane, writer) + reader.read_available() == b""
-    plane.release(log.end_offset)
+    plane.release_held_replies(log.end_offset)
     assert writer.read_available() == b":%d\r\n" % (len(_VALUE) + 1)
     assert _drain(plane, reader) == bulk(_VALUE + b"!")
 
@@ -203,7 +205,7 @@ def test_push_message_is_sent_after_rest_of_large_reply(
 def test_output_buffer_is_freed_after_huge_reply(
     plane: DataPlane, clients: list[SocketPairClient]
 ) -> None:
-    loop, value = plane.machine.loop, _VALUE * 20
+    loop, value = plane.machine.request_loop, _VALUE * 20
     plane.machine.keyspace.database(0).set(b"huge", value)
     empty_bytes = sys.getsizeof(loop)
     _serve(plane, (clients[0], _request("GET", "large")))
@@ -235,7 +237,7 @@ def test_half_closed_client_gets_held_replies(
     client.send(_request("SET", "key", "v"))
     client.socket.shutdown(socket.SHUT_WR)
     assert _drain(plane, client) == b""
-    plane.release(log.end_offset)
+    plane.release_held_replies(log.end_offset)
     assert _drain(plane, client) == OK
     assert client.session.transport is None
 

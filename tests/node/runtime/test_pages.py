@@ -48,7 +48,7 @@ def test_rss_stays_near_maxmemory_when_value_sizes_and_types_change() -> None:
             writer = trial.writer(load)
             for _ in range(6):
                 writer.send_bytes(5 * MB)
-                assert trial.bytes_above_baseline() < 1.1 * limit_bytes, load.request[:40]
+                assert trial.bytes_above_baseline() < 1.1 * limit_bytes, load.request_template[:40]
             writer.close()
         assert int(trial.info("memory")["used_memory"]) > 0.9 * limit_bytes
         trial.configure("maxmemory", limit_bytes // 2)

@@ -34,7 +34,7 @@ class ReplicaWithLink:
         replication = make_synced_replica(self.node, 0)
         self.link, self.primary = sockets.open_pair()
         self.link.setblocking(False)
-        self.session = self.machine.connect("10.0.0.1:7000", "")
+        self.session = self.machine.connect_client("10.0.0.1:7000", "")
         self.acks: list[int] = []
         self.reader = DirectStreamReader(
             self.plane,
@@ -49,7 +49,7 @@ class ReplicaWithLink:
         return len(data)
 
     def run_pass(self) -> None:
-        self.plane.serve(self.plane.poller.poll(0))
+        self.plane.run_one_pass(self.plane.poller.poll(0))
 
 
 @pytest.fixture
@@ -131,7 +131,7 @@ async def test_replication_stream_is_not_applied_during_busy_command(
     async with trio.open_nursery() as nursery:
         await start_reader(replica, nursery, [])
         replica.send("SET", "a", "1")
-        replica.plane.serve_while_busy(replica.machine.connect("127.0.0.1:1", ""))
+        replica.plane.serve_during_long_command(replica.machine.connect_client("127.0.0.1:1", ""))
         assert replica.node.call("GET", "a") is None
         replica.run_pass()
         assert replica.node.call("GET", "a") == b"1"
@@ -165,7 +165,7 @@ async def test_aof_flush_hook_runs_after_replication_stream_is_applied(
     replica: ReplicaWithLink,
 ) -> None:
     written: list[bytes | None] = []
-    replica.plane.before_sending = lambda: written.append(replica.node.call("GET", "a"))
+    replica.plane.before_sending_replies = lambda: written.append(replica.node.call("GET", "a"))
     async with trio.open_nursery() as nursery:
         await start_reader(replica, nursery, [])
         replica.send("SET", "a", "1")
@@ -194,7 +194,7 @@ def _encode_commands(*lines: str) -> bytes:
 
 def _start_snapshot_of_large_list(replica: ReplicaWithLink, applier: StreamApplier) -> Snapshot:
     applier.apply(encode_command([b"RPUSH", b"large", *[bytes(100)] * 3000]))
-    return replica.machine.snapshots.begin(RdbLayout(RdbMetadata()), tuple)
+    return replica.machine.snapshots.start_offset(RdbLayout(RdbMetadata()), tuple)
 
 
 @pytest.mark.parametrize("lines", [["LPOP large"], ["MULTI", "LPOP large", "EXEC"]])
@@ -211,13 +211,13 @@ async def test_replication_stream_waits_for_snapshot_to_save_large_value(
         replica.acks.append(replication.offset)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(applier.catch_up, acknowledge)
+        nursery.start_soon(applier.resume_after_snapshot_waits, acknowledge)
         for chunk in [*chunks, _encode_commands("REPLCONF GETACK *")]:
             applier.apply(chunk)
         await trio.testing.wait_all_tasks_blocked()
         assert node.send(["MGET", "before", "after"], ["LLEN", "large"]) == [[b"1", None], 3000]
         assert replication.offset == start + len(first)
-        while snapshot.is_awaited:
+        while snapshot.has_waiting_clients:
             snapshot.step()
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
@@ -235,7 +235,7 @@ def test_stream_stops_waiting_for_snapshot_on_link_loss_or_large_backlog(
     applier.apply(_encode_commands("LPOP large"))
     assert replica.node.call("LLEN", "large") == 3000
     if reason == "the link is lost":
-        applier.finish()
+        applier.apply_remaining_input()
     else:
         for _ in range(400):
             applier.apply(encode_command([b"SET", b"other", bytes(30_000)]))
@@ -285,10 +285,10 @@ def test_compression_delays_durable_replica_only_by_fraction_of_timeout(
     applier, size_bytes = StreamApplier(replica.plane, replica.session), 32 * 1024
     applier.apply(encode_command([b"SET", b"a", bytes(2000)]))
     replica.node.call("CONFIG", "SET", "maxmemory", 1000, "cluster-node-timeout", 800)
-    assert applier.pause_ms(size_bytes) == 0
+    assert applier.compression_pause_ms(size_bytes) == 0
     monkeypatch.setattr(Compression, "is_behind", True)
     monkeypatch.setattr(type(replica.machine.replication), "is_member", is_member)
-    assert sum(applier.pause_ms(size_bytes) for _ in range(20)) == expected_ms
+    assert sum(applier.compression_pause_ms(size_bytes) for _ in range(20)) == expected_ms
     # After a short read, the member has caught up.
-    applier.pause_ms(100)
-    assert applier.pause_ms(size_bytes) > 0
+    applier.compression_pause_ms(100)
+    assert applier.compression_pause_ms(size_bytes) > 0

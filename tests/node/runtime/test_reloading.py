@@ -13,7 +13,10 @@ from clustrio.node.dispatch.request_stats import CredentialReloadStats, RequestS
 from clustrio.node.http.metrics import render_metrics
 from clustrio.node.runtime.system import reloading
 from clustrio.node.runtime.system.certificates import TlsFiles
-from clustrio.node.runtime.system.credential_files import WatchedSecrets, load_credential_files
+from clustrio.node.runtime.system.credential_files import (
+    WatchedClusterSecrets,
+    load_credential_files,
+)
 from clustrio.node.runtime.system.reloading import CredentialReloader
 
 from ...support.memory_node import MemoryNode
@@ -156,7 +159,7 @@ def test_acl_file_reload_disconnects_only_clients_of_deleted_users() -> None:
     node.poll(late="3")
     assert node.reloads["aclfile"] == CredentialReloadStats(count=1, failure_count=1)
     assert node.accepts_login("a", "3")
-    assert leaving.session.close_now
+    assert leaving.session.is_closing_now
     assert staying.call("GET", "key") is None
     assert staying.call("DEL", "key").startswith("NOPERM")
 
@@ -202,13 +205,15 @@ def test_acl_save_keeps_password_file_paths_and_hides_secrets() -> None:
         *(b"passwords", [], b"password-files", [b"secret"])
     ]
     assert OLD_SECRET not in str(node.call("CONFIG", "GET", "*", "cluster-secret"))
-    assert OLD_SECRET not in node.machine.config.rewrite("", node.machine.accounts.lines())
+    assert OLD_SECRET not in node.machine.config.rewrite(
+        "", node.machine.accounts.user_config_lines()
+    )
 
 
 def test_config_rewrite_keeps_password_file_rules_in_user_lines() -> None:
     write_files(first="1", second="2")
     node = ManuallyPolledNode(requirepass_file="first", user="a on password-file=second")
-    text = node.machine.config.rewrite("", node.machine.accounts.lines())
+    text = node.machine.config.rewrite("", node.machine.accounts.user_config_lines())
     assert "\nuser a on sanitize-payload password-file=second " in text
     assert "\nuser default on sanitize-payload password-file=first " in text
 
@@ -287,7 +292,7 @@ def test_tls_reload_is_retried_until_certificate_and_key_match() -> None:
     assert 'certificate="ca"' not in metrics
 
 
-class ScriptedSecretFile(WatchedSecrets):
+class ScriptedSecretFile(WatchedClusterSecrets):
     """A secret file whose reads return what an iterator yields."""
 
     def __init__(self, config: Config, contents: Iterator[str]) -> None:

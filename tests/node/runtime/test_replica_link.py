@@ -13,10 +13,10 @@ import pytest
 import trio
 import trio.testing
 
-from clustrio.node.formats.rdb import RdbMetadata, write_snapshot
+from clustrio.node.formats.rdb import RdbMetadata, encode_snapshot_chunks
 from clustrio.node.persistence.loading import LoadingState
 from clustrio.node.replication.primary import ReplicaState
-from clustrio.node.replication.replica import LinkState, SyncState
+from clustrio.node.replication.replica import LinkState, ReplicaDataState
 from clustrio.node.runtime.replication import replica_link
 from clustrio.node.runtime.server import Server
 from clustrio.node.runtime.system.disk import Disk
@@ -35,7 +35,7 @@ def primary_snapshot(keys: int = KEY_COUNT) -> bytes:
     node = MemoryNode()
     for number in range(keys):
         node.call("SET", f"key:{number}", f"{number}:" + "v" * 500)
-    snapshot = write_snapshot(node.machine.keyspace, RdbMetadata(), compress=False)
+    snapshot = encode_snapshot_chunks(node.machine.keyspace, RdbMetadata(), compress=False)
     return b"".join(snapshot)
 
 
@@ -111,7 +111,7 @@ async def new_replica(primary: FakePrimary, tmp_path: Path, disk: Disk) -> Async
         running_server(tmp_path, "appendonly no", disk=disk) as server,
     ):
         server.machine.keyspace.database(0).set(b"old", b"1")
-        server.machine.replication.follow("127.0.0.1", port)
+        server.machine.replication.replicate_from("127.0.0.1", port)
         yield server
 
 
@@ -149,7 +149,7 @@ async def test_replica_finishes_loading_rdb_even_if_primary_dies_or_changes(
             if event == "the primary dies":
                 primary.link_scope.cancel()
             else:
-                replication.follow("127.0.0.1", 1)
+                replication.replicate_from("127.0.0.1", 1)
 
     monkeypatch.setattr(LoadingState, "add_loaded_bytes", watched)
     async with (
@@ -157,11 +157,11 @@ async def test_replica_finishes_loading_rdb_even_if_primary_dies_or_changes(
         running_server(tmp_path, "appendonly no") as server,
     ):
         replication = server.machine.replication
-        replication.follow("127.0.0.1", port)
+        replication.replicate_from("127.0.0.1", port)
         await wait_until(lambda: len(seen) >= 2 and not server.machine.loading.is_active)
         assert count_keys(server) == KEY_COUNT
-        assert replication.sync_state is not SyncState.SYNCING
-        await wait_until(lambda: replication.ids.identity == REPLICATION_ID)
+        assert replication.sync_state is not ReplicaDataState.SYNCING
+        await wait_until(lambda: replication.ids.replid == REPLICATION_ID)
         assert replication.resume_point() == (REPLICATION_ID, 8)
 
 
@@ -212,14 +212,14 @@ async def test_replica_reconnects_immediately_after_long_lived_link_drops(
         with suppress(trio.BrokenResourceError):
             await primary.serve(stream)
 
-    monkeypatch.setattr(replica_link, "_RETRY_S", 0.0)
+    monkeypatch.setattr(replica_link, "_RECONNECT_DELAY_S", 0.0)
     async with (
         listen_for_replicas(serve) as port,
         running_server(tmp_path, f"replicaof 127.0.0.1 {port}") as server,
     ):
         await wait_until(lambda: server.machine.replication.link_state is LinkState.CONNECTED)
         # If the retry delay only started now, the replica would wait for an hour.
-        monkeypatch.setattr(replica_link, "_RETRY_S", 3600.0)
+        monkeypatch.setattr(replica_link, "_RECONNECT_DELAY_S", 3600.0)
         primary.link_scope.cancel()
         await wait_until(lambda: len(connections) == 2)
 
@@ -264,11 +264,11 @@ async def test_replica_keeps_old_data_if_full_sync_rdb_is_corrupt(
         running_server(tmp_path, "appendonly yes") as server,
     ):
         server.machine.keyspace.database(0).set(b"old", b"1")
-        server.machine.replication.follow("127.0.0.1", port)
+        server.machine.replication.replicate_from("127.0.0.1", port)
         expected_message = "Failed trying to load the MASTER synchronization DB"
         await wait_until(lambda: expected_message in read_text_or_empty(tmp_path / "log"))
         assert count_keys(server) == 1
-        assert server.machine.replication.sync_state is not SyncState.SYNCING
+        assert server.machine.replication.sync_state is not ReplicaDataState.SYNCING
     assert not [name for name in os.listdir(tmp_path) if name.startswith("temp-")]
 
 
@@ -339,7 +339,9 @@ async def test_paused_clients_resume_immediately_when_failover_aborts(
         port = listeners[0].socket.getsockname()[1]
         async with running_server(tmp_path) as server, await connect(tmp_path) as client:
             replication = server.machine.replication
-            peer = replication.get_or_create_replica(server.machine.connect("127.0.0.1:1", ""))
+            peer = replication.get_or_create_replica(
+                server.machine.connect_client("127.0.0.1:1", "")
+            )
             peer.port, peer.state = port, ReplicaState.ONLINE
             replication.replicas.append(peer)
             request = b"FAILOVER TO 127.0.0.1 %d\r\nSET key value\r\n" % port

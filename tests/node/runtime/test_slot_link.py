@@ -74,7 +74,7 @@ class MigrationSource:
         self.target.sendall(line + b"\r\n")
 
     def run_pass(self) -> None:
-        self.plane.serve(self.plane.poller.poll(0))
+        self.plane.run_one_pass(self.plane.poller.poll(0))
 
 
 @pytest.fixture
@@ -97,7 +97,7 @@ async def sending(source: MigrationSource) -> AsyncIterator[None]:
             yield
             await trio.testing.wait_all_tasks_blocked()
             nursery.cancel_scope.cancel()
-    assert source.plane._readers == {}
+    assert source.plane._reader_callbacks == {}
     assert source.plane.scheduler.urgent_task_count == 0
 
 
@@ -234,7 +234,9 @@ async def test_slot_link_sends_nothing_while_command_is_running(source: Migratio
     async with sending(source):
         source.receive_chunk()
         source.send_reply()
-        source.plane.serve_while_busy(source.plane.machine.connect("127.0.0.1:1", ""))
+        source.plane.serve_during_long_command(
+            source.plane.machine.connect_client("127.0.0.1:1", "")
+        )
         assert source.has_no_pending_input()
         source.run_pass()
         assert source.receive_chunk() == make_chunks(2)[1]

@@ -102,15 +102,15 @@ def test_idle_timeout_does_not_close_client_that_is_reading_reply() -> None:
     node.call("SET", "k", "x" * (4 << 20))
     node.call("CONFIG", "SET", "timeout", 10)
     plane = DataPlane(node.machine)
-    plane._look_at_clock = lambda: None  # type: ignore[method-assign]
+    plane._update_cached_time = lambda: None  # type: ignore[method-assign]
     client = SocketPairClient(plane)
     client.shrink_buffers()
 
     def is_open_after_six_seconds() -> bool:
-        plane.serve(plane.poller.poll(0))
+        plane.run_one_pass(plane.poller.poll(0))
         node.advance(6000)
         node.machine.clients.close_idle()
-        return not client.session.close_now
+        return not client.session.is_closing_now
 
     with client.socket:
         client.send(b"GET k\r\n")

@@ -38,7 +38,7 @@ def slots_and_commands(plan: RequestPlan) -> list[tuple[int | None, str]]:
 def test_mget_within_one_slot_is_not_split() -> None:
     plan = split_line("MGET {a}1 {a}2")
     assert slots_and_commands(plan) == [(key_slot(b"a"), "MGET {a}1 {a}2")]
-    assert plan.merge([b"*1\r\n_\r\n"]) == b"*1\r\n_\r\n"
+    assert plan.merge_replies([b"*1\r\n_\r\n"]) == b"*1\r\n_\r\n"
 
 
 def test_split_mget_returns_values_in_key_order() -> None:
@@ -49,7 +49,9 @@ def test_split_mget_returns_values_in_key_order() -> None:
         (key_slot(b"c"), "MGET c"),
     ]
     replies = [b"*3\r\n$1\r\nA\r\n$-1\r\n$1\r\nA\r\n", b"*1\r\n$1\r\nB\r\n", b"*1\r\n$1\r\nC\r\n"]
-    assert plan.merge(replies) == b"*5\r\n$1\r\nA\r\n$1\r\nB\r\n$-1\r\n$1\r\nC\r\n$1\r\nA\r\n"
+    assert (
+        plan.merge_replies(replies) == b"*5\r\n$1\r\nA\r\n$1\r\nB\r\n$-1\r\n$1\r\nC\r\n$1\r\nA\r\n"
+    )
 
 
 def test_split_mset_keeps_each_value_with_its_key() -> None:
@@ -58,8 +60,8 @@ def test_split_mset_keeps_each_value_with_its_key() -> None:
         (key_slot(b"a"), "MSET a 1 {a}3 3"),
         (key_slot(b"b"), "MSET b 2"),
     ]
-    assert plan.merge([b"+OK\r\n", b"+OK\r\n"]) == b"+OK\r\n"
-    assert plan.merge([b"+OK\r\n", b"-OOM no\r\n"]) == b"-OOM no\r\n"
+    assert plan.merge_replies([b"+OK\r\n", b"+OK\r\n"]) == b"+OK\r\n"
+    assert plan.merge_replies([b"+OK\r\n", b"-OOM no\r\n"]) == b"-OOM no\r\n"
     with pytest.raises(CommandError, match="wrong number of arguments for 'mset'"):
         split_line("MSET a 1 b")
 
@@ -68,7 +70,7 @@ def test_split_mset_keeps_each_value_with_its_key() -> None:
 def test_split_multi_key_command_sums_integer_replies(name: str) -> None:
     plan = split_line(f"{name} a b c")
     assert len(plan.parts) == 3
-    assert plan.merge([b":1\r\n", b":0\r\n", b":1\r\n"]) == b":2\r\n"
+    assert plan.merge_replies([b":1\r\n", b":0\r\n", b":1\r\n"]) == b":2\r\n"
 
 
 @pytest.mark.parametrize(
@@ -77,29 +79,32 @@ def test_split_multi_key_command_sums_integer_replies(name: str) -> None:
 def test_unsplittable_command_goes_to_one_node_and_suggests_hash_tag(line: str) -> None:
     plan = split_line(line)
     assert slots_and_commands(plan) == [(key_slot(b"a"), line)]
-    assert plan.merge([b":1\r\n"]) == b":1\r\n"
-    advice = plan.merge([b"-CROSSSLOT Keys in request ...\r\n"])
+    assert plan.merge_replies([b":1\r\n"]) == b":1\r\n"
+    advice = plan.merge_replies([b"-CROSSSLOT Keys in request ...\r\n"])
     assert isinstance(advice, bytes)
     assert b"common hash tag" in advice
 
 
 def test_cluster_wide_commands_go_to_all_primaries_and_merge_replies() -> None:
     assert slots_and_commands(split_line("DBSIZE")) == [(slot, "DBSIZE") for slot in PRIMARIES]
-    assert split_line("KEYS *").merge([b"*1\r\n+a\r\n", b"*0\r\n", b"*2\r\n+b\r\n+c\r\n"]) == (
-        b"*3\r\n+a\r\n+b\r\n+c\r\n"
-    )
+    assert split_line("KEYS *").merge_replies(
+        [b"*1\r\n+a\r\n", b"*0\r\n", b"*2\r\n+b\r\n+c\r\n"]
+    ) == (b"*3\r\n+a\r\n+b\r\n+c\r\n")
     exists = split_line("SCRIPT EXISTS x y")
-    assert exists.merge([b"*2\r\n:1\r\n:0\r\n", b"*2\r\n:1\r\n:1\r\n"]) == b"*2\r\n:1\r\n:0\r\n"
+    assert (
+        exists.merge_replies([b"*2\r\n:1\r\n:0\r\n", b"*2\r\n:1\r\n:1\r\n"])
+        == b"*2\r\n:1\r\n:0\r\n"
+    )
     kill = split_line("SCRIPT KILL")
-    assert kill.merge([b"-NOTBUSY no\r\n", b"+OK\r\n"]) == b"+OK\r\n"
-    assert kill.merge([b"-NOTBUSY no\r\n"] * 2) == b"-NOTBUSY no\r\n"
+    assert kill.merge_replies([b"-NOTBUSY no\r\n", b"+OK\r\n"]) == b"+OK\r\n"
+    assert kill.merge_replies([b"-NOTBUSY no\r\n"] * 2) == b"-NOTBUSY no\r\n"
 
 
 def test_split_randomkey_returns_key_from_nonempty_node() -> None:
     plan = split_line("RANDOMKEY")
-    assert plan.merge([b"$-1\r\n", b"$1\r\na\r\n", b"$-1\r\n"]) == b"$1\r\na\r\n"
-    assert plan.merge([b"_\r\n", b"$1\r\na\r\n", b"_\r\n"]) == b"$1\r\na\r\n"
-    assert plan.merge([b"$-1\r\n"] * 3) == b"$-1\r\n"
+    assert plan.merge_replies([b"$-1\r\n", b"$1\r\na\r\n", b"$-1\r\n"]) == b"$1\r\na\r\n"
+    assert plan.merge_replies([b"_\r\n", b"$1\r\na\r\n", b"_\r\n"]) == b"$1\r\na\r\n"
+    assert plan.merge_replies([b"$-1\r\n"] * 3) == b"$-1\r\n"
 
 
 def test_cluster_wide_scan_finishes_each_primary_in_turn() -> None:
@@ -109,7 +114,7 @@ def test_cluster_wide_scan_finishes_each_primary_in_turn() -> None:
         plan = split_line(f"SCAN {cursor} COUNT 5")
         visited += slots_and_commands(plan)
         keys = b"*10\r\n" + b"+key\r\n" * 10
-        reply = plan.merge([b"*2\r\n$1\r\n" + next(node_cursors) + b"\r\n" + keys])
+        reply = plan.merge_replies([b"*2\r\n$1\r\n" + next(node_cursors) + b"\r\n" + keys])
         assert isinstance(reply, bytes)
         cursor = reply.split(b"\r\n")[2].decode()
         if cursor == "0":
@@ -125,15 +130,15 @@ def test_cluster_wide_scan_finishes_each_primary_in_turn() -> None:
 
 def test_cluster_wide_scan_merges_small_results_into_one_reply() -> None:
     first = split_line("SCAN 0")
-    second = first.merge([b"*2\r\n$1\r\n0\r\n*1\r\n+a\r\n"])
+    second = first.merge_replies([b"*2\r\n$1\r\n0\r\n*1\r\n+a\r\n"])
     assert isinstance(second, RequestPlan)
-    third = second.merge([b"*2\r\n$1\r\n0\r\n*0\r\n"])
+    third = second.merge_replies([b"*2\r\n$1\r\n0\r\n*0\r\n"])
     assert isinstance(third, RequestPlan)
     assert slots_and_commands(second) + slots_and_commands(third) == [
         (5461, "SCAN 0"),
         (10923, "SCAN 0"),
     ]
-    assert third.merge([b"*2\r\n$1\r\n0\r\n*1\r\n+b\r\n"]) == (
+    assert third.merge_replies([b"*2\r\n$1\r\n0\r\n*1\r\n+b\r\n"]) == (
         b"*2\r\n$1\r\n0\r\n*2\r\n+a\r\n+b\r\n"
     )
 

@@ -29,7 +29,7 @@ class CheckingClient:
 
     def __init__(self, plane: DataPlane, name: bytes) -> None:
         ours, self.socket = socket.socketpair()
-        self.session = plane.add(ours)
+        self.session = plane.add_client(ours)
         self.socket.setblocking(False)
         self.name = name
         self.unsent = b""
@@ -68,7 +68,7 @@ def plane(request: pytest.FixtureRequest) -> Iterator[DataPlane]:
     plane = DataPlane(node.machine)
     plane.set_io_threads(request.param, min_ready_clients=1)
     yield plane
-    assert bool(plane.machine.loop.thread_io_counts) is (request.param > 1)
+    assert bool(plane.machine.request_loop.thread_io_counts) is (request.param > 1)
     plane.close_all()
 
 
@@ -77,10 +77,10 @@ def make_lastsave_serve_other_clients(plane: DataPlane) -> None:
 
     def serve_others(session: Session, args: list[bytes]) -> bytes:
         if not plane.is_in_long_command:
-            plane.serve_while_busy(session)
+            plane.serve_during_long_command(session)
         return b":7\r\n"
 
-    plane.machine.gate.commands[b"LASTSAVE"].function = serve_others
+    plane.machine.gate.commands_by_original_name[b"LASTSAVE"].function = serve_others
 
 
 def queue_random_request(client: CheckingClient, pusher: CheckingClient, random: Random) -> None:

@@ -86,7 +86,7 @@ async def test_server_serves_tls_and_plaintext_clients(
             assert await send_and_receive(stream, b"QUIT\r\nPING\r\n", 100) == b"+OK\r\n"
         async with await trio_server.connect(tmp_path) as plain:
             assert await send_and_receive(plain, b"GET k\r\n", 7) == b"$1\r\nv\r\n"
-        assert len(server.tls.handshakes) == 0
+        assert len(server.tls.handshake_queue) == 0
 
 
 async def test_large_value_round_trips_over_tls(
@@ -316,10 +316,10 @@ async def test_stalled_tls_handshakes_do_not_block_other_clients(
             for _ in range(50):
                 assert await send_and_receive(stream, b"PING\r\n", 7) == b"+PONG\r\n"
         assert await can_ping(port, context)
-        assert len(server.tls.handshakes) == 60
+        assert len(server.tls.handshake_queue) == 60
         for each in stalled_sockets:
             each.close()
-        await wait_until(lambda: len(server.tls.handshakes) == 0)
+        await wait_until(lambda: len(server.tls.handshake_queue) == 0)
         await stream.aclose()
 
 
@@ -336,23 +336,23 @@ async def test_tls_port_disconnects_client_that_sends_invalid_handshake(
 async def test_pending_tls_handshakes_count_toward_maxclients(
     tmp_path: Path, certificates: Certificates, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tls_handshakes, "REPLACEABLE_AFTER_MS", 600_000)
+    monkeypatch.setattr(tls_handshakes, "UNAUTHENTICATED_GRACE_MS", 600_000)
     context = certificates.client_context(certificates.client)
     async with running_tls_server(tmp_path, certificates, port, "maxclients 1") as server:
         with socket.create_connection(("127.0.0.1", port)):
-            await wait_until(lambda: len(server.tls.handshakes) == 1)
+            await wait_until(lambda: len(server.tls.handshake_queue) == 1)
             assert not await can_ping(port, context)
-        await wait_until(lambda: len(server.tls.handshakes) == 0)
+        await wait_until(lambda: len(server.tls.handshake_queue) == 0)
         assert await can_ping(port, context)
 
 
 async def test_stalled_tls_handshake_is_evicted_for_new_client_at_maxclients(
     tmp_path: Path, certificates: Certificates, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tls_handshakes, "REPLACEABLE_AFTER_MS", 0)
+    monkeypatch.setattr(tls_handshakes, "UNAUTHENTICATED_GRACE_MS", 0)
     async with running_tls_server(tmp_path, certificates, port, "maxclients 1") as server:
         with socket.create_connection(("127.0.0.1", port)):
-            await wait_until(lambda: len(server.tls.handshakes) == 1)
+            await wait_until(lambda: len(server.tls.handshake_queue) == 1)
             assert await can_ping(port, certificates.client_context(certificates.client))
 
 
@@ -371,7 +371,7 @@ async def test_tls_client_connected_before_first_tick_has_time_to_authenticate(
         await wait_until(lambda: bool(server.machine.clients.sessions))
         update_clock(server.machine.clock)
         server.machine.tick(lambda: True)
-        server.plane.flush_awake()
+        server.plane.flush_woken_clients()
         assert await send_and_receive(stream, b"AUTH secret\r\n", 5) == b"+OK\r\n"
 
 

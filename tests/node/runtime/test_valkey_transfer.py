@@ -24,9 +24,9 @@ class LinkLostAtGrant:
     async def send(self, data: bytes) -> None:
         if data == valkey.encode_control_message(valkey.SNAPSHOT_END):
             await self._replies.send(valkey.REQUEST_PAUSE)
-        elif data == valkey.encode_control_message(valkey.PAUSED):
+        elif data == valkey.encode_control_message(valkey.PAUSED_CONTROL_MESSAGE):
             await self._replies.send(valkey.REQUEST_FAILOVER)
-        elif data == valkey.encode_control_message(valkey.GRANTED):
+        elif data == valkey.encode_control_message(valkey.FAILOVER_GRANTED):
             raise LinkLostError(CONNECTION_LOST_MESSAGE)
 
     async def receive_step(self) -> bytes:

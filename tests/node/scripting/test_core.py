@@ -28,7 +28,7 @@ def test_simple_scripts_and_transactions_run_in_core_without_python(
         raise AssertionError("called Python")
 
     for name in (b"MULTI", b"SET", b"GET"):
-        node.machine.gate.commands[name].function = fail
+        node.machine.gate.commands_by_original_name[name].function = fail
     monkeypatch.setattr(node.machine.gate, "run", fail)
     monkeypatch.setattr(node.machine.parts[ScriptCache].interpreter, "run_chunk", fail)
     assert node.call("SET", "k", "v") == "OK"
@@ -67,7 +67,7 @@ def test_aof_wraps_multi_write_scripts_and_transactions_in_multi_exec() -> None:
         node.call("EVAL", script, 0)
     node.send(("MULTI",), ("SET", "c", 1), ("GET", "c"), ("EXEC",))
     node.send(("MULTI",), ("SET", "c", 1), ("SET", "d", 1), ("EXEC",))
-    tokens = [line for line in b"".join(feed.take()).decode().split("\r\n") if line.isalpha()]
+    tokens = [line for line in b"".join(feed.drain()).decode().split("\r\n") if line.isalpha()]
     assert " ".join(tokens) == (
         "SELECT SET a MULTI SET a SET b EXEC SET b MULTI SET a APPEND a EXEC "
         "SET c MULTI SET c SET d EXEC"

@@ -16,7 +16,7 @@ from clustrio.node.formats.rdb import (
     RdbMetadata,
     ReadOptions,
     SnapshotReader,
-    write_snapshot,
+    encode_snapshot_chunks,
 )
 from clustrio.node.formats.rdb.payload import encode_functions
 from clustrio.node.persistence.replay import CommandReplayer
@@ -59,7 +59,7 @@ def _node_with_stepping_timer(step_ns: int) -> MemoryNode:
     """Return a node whose timer advances by `step_ns` each time it is read."""
     node = MemoryNode()
     readings = count(step=step_ns)
-    node.machine.parts[NodeContext].timer = lambda: next(readings)
+    node.machine.parts[NodeContext].timer_ns = lambda: next(readings)
     return node
 
 
@@ -248,8 +248,8 @@ def test_shutdown_nosave_kills_script_without_propagating_its_writes() -> None:
 def test_function_library_survives_snapshot_round_trip() -> None:
     node, other = MemoryNode(), MemoryNode()
     _load_function(node, "return 7")
-    chunks = write_snapshot(
-        node.machine.keyspace, RdbMetadata(), functions=node.machine.functions.sources()
+    chunks = encode_snapshot_chunks(
+        node.machine.keyspace, RdbMetadata(), functions=node.machine.functions.library_sources()
     )
     sink = KeyspaceSink(
         other.machine.keyspace,
@@ -300,7 +300,7 @@ def test_function_restore_applies_one_time_limit_to_all_libraries() -> None:
 
 def test_snapshot_load_error_names_library_with_infinite_loop() -> None:
     node = _node_with_stepping_timer(1_000_000_000)
-    chunks = write_snapshot(
+    chunks = encode_snapshot_chunks(
         node.machine.keyspace, RdbMetadata(), functions=[_INFINITE_LOOP_LIBRARY]
     )
     sink = KeyspaceSink(
@@ -388,7 +388,7 @@ def _run_cluster_commands(server: ServerProcess) -> Iterator[DecodedReply]:
 
 def _wait_until_slot_is_served(client: RawClient) -> None:
     for _ in range(200):
-        if client.call("GET", "b").kind != b"-":
+        if client.call("GET", "b").type_byte != b"-":
             return
         client.call("DEBUG", "SLEEP", "0.05")
     pytest.fail("the node serves nothing")

@@ -39,7 +39,7 @@ def test_encoding_circular_lua_table_stops_at_depth_limit() -> None:
     node = MemoryNode()
     packed = "local t = {} t[1] = t return cmsgpack.pack(t)"
     assert node.call("EVAL", packed, 0) == b"\x91" * 16 + b"\xc0"
-    reply = node.receive(("EVAL", "local t = {} t[1] = t return t", 0))
+    reply = node.send_undecoded(("EVAL", "local t = {} t[1] = t return t", 0))
     assert reply == b"*1\r\n" * 7995 + b"-ERR reached lua stack limit\r\n"
 
 
@@ -53,14 +53,14 @@ def test_encoding_circular_lua_table_stops_at_depth_limit() -> None:
 )
 def test_script_kill_interrupts_loop_of_slow_library_calls(script: str) -> None:
     node = MemoryNode()
-    other = node.machine.connect("127.0.0.1:2", "127.0.0.1:6379")
+    other = node.machine.connect_client("127.0.0.1:2", "127.0.0.1:6379")
 
     def serve_others(session: object) -> None:
-        assert node.machine.receive(other, b"SCRIPT KILL\r\n") == b"+OK\r\n"
+        assert node.machine.process_input(other, b"SCRIPT KILL\r\n") == b"+OK\r\n"
 
     node.process.serve_other_clients = serve_others
     ticks = count(step=1_000_000)
-    node.machine.parts[NodeContext].timer = lambda: next(ticks)
+    node.machine.parts[NodeContext].timer_ns = lambda: next(ticks)
     assert node.call("CONFIG", "SET", "busy-reply-threshold", 1) == "OK"
     assert "Script killed by user" in node.call("EVAL", script, 0)
     assert node.call("EVAL", "return bit.tobit(1)", 0) == 1

@@ -125,12 +125,12 @@ def test_lua_vararg_call_with_missing_arguments_does_not_corrupt_memory() -> Non
 )
 def test_script_kill_stops_infinite_loop(script: str) -> None:
     node = MemoryNode()
-    other = node.machine.connect("127.0.0.1:2", "127.0.0.1:6379")
+    other = node.machine.connect_client("127.0.0.1:2", "127.0.0.1:6379")
     replies: list[bytes] = []
 
     def serve_others(session: object) -> None:
         for request in (b"PING\r\n", b"SCRIPT KILL\r\n"):
-            replies.append(node.machine.receive(other, request))
+            replies.append(node.machine.process_input(other, request))
 
     node.process.serve_other_clients = serve_others
     assert node.call("CONFIG", "SET", "busy-reply-threshold", 1) == "OK"
@@ -144,7 +144,9 @@ def test_script_kill_stops_infinite_loop(script: str) -> None:
 def test_redis_call_loop_is_interrupted_regardless_of_instruction_count(padding: int) -> None:
     node = node_without_effect_recording()
     interruptions: list[int] = []
-    node.machine.parts[ScriptCache].running.run_time_listeners.append(interruptions.append)
+    node.machine.parts[ScriptCache].running_script.elapsed_time_callbacks.append(
+        interruptions.append
+    )
     for before in range(6):
         interruptions.clear()
         script = "local a " + "a = 1 " * before

@@ -90,8 +90,8 @@ def test_script_reply_encoding_stops_at_client_output_buffer_limit() -> None:
         client = node.connect()
         assert len(client.call("EVAL", _REPEATED_ROWS_SCRIPT, 0, "x" * 1000, 2)) == 2
         used_bytes = _info_field(node, "used_memory_vm_eval")
-        assert client.receive(("EVAL", _REPEATED_ROWS_SCRIPT, 0, "x" * 1000, 50)) == b""
-        assert client.session.close_now
+        assert client.send_undecoded(("EVAL", _REPEATED_ROWS_SCRIPT, 0, "x" * 1000, 50)) == b""
+        assert client.session.is_closing_now
         assert _info_field(node, "used_memory_vm_eval") < used_bytes + 1_000_000
     assert _info_field(node, "client_output_buffer_limit_disconnections") == 2
 

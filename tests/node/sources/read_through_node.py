@@ -31,7 +31,9 @@ class ReadThroughNode:
 
     def request_work(self) -> None:
         """Send SOURCE SERVE from the worker to request keys to load."""
-        self._buffer_replies(self.worker.session.id, self.worker.receive(self._serve_command))
+        self._buffer_replies(
+            self.worker.session.id, self.worker.send_undecoded(self._serve_command)
+        )
 
     def connect(self) -> MemoryClient:
         """Connect a new client."""
@@ -39,7 +41,7 @@ class ReadThroughNode:
 
     def send(self, client: MemoryClient, *commands: Sequence[CommandArg]) -> list[DecodedReply]:
         """Send pipelined requests, and return the replies that don't have to wait for a load."""
-        self._buffer_replies(client.session.id, client.receive(*commands))
+        self._buffer_replies(client.session.id, client.send_undecoded(*commands))
         return self.replies(client)
 
     def get(self, key: str) -> MemoryClient:
@@ -56,9 +58,9 @@ class ReadThroughNode:
     def resume_clients(self) -> None:
         """Resume the clients that are no longer blocked."""
         clients = self.node.machine.clients
-        while clients.awake:
+        while clients.ready_sessions:
             for session in clients.pop_ready_sessions():
-                self._buffer_replies(session.id, self.node.machine.proceed(session))
+                self._buffer_replies(session.id, self.node.machine.run_backlog(session))
 
     def _buffer_replies(self, session_id: int, data: bytes) -> None:
         self._unread_replies[session_id] = self._unread_replies.get(session_id, b"") + data

@@ -121,7 +121,7 @@ class ReadThroughSimulation:
     def replace_worker(self) -> None:
         """Disconnect a random worker, and connect a new one."""
         node = self.rng.choice(self.nodes)
-        node.node.machine.disconnect(node.worker.session)
+        node.node.machine.disconnect_client(node.worker.session)
         node.worker = node.connect()
         node.pending_loads.clear()
         node.resume_clients()
@@ -153,9 +153,9 @@ class ReadThroughSimulation:
         # In a cluster, the waiting readers would be redirected.
         for reader in self.waiting_readers:
             if reader.node == self.owner:
-                source.machine.disconnect(reader.client.session)
+                source.machine.disconnect_client(reader.client.session)
         self.waiting_readers = [each for each in self.waiting_readers if each.node != self.owner]
-        source.machine.parts[Leases].on_slots_left(SLOTS)
+        source.machine.parts[Leases].on_slots_lost(SLOTS)
         self.owner = 1 - self.owner
 
     @staticmethod

@@ -15,14 +15,18 @@ _OVERWRITING_COMMANDS, _TTL_ONLY_COMMANDS = {"SETEX", "PSETEX", "MSET"}, {"GETEX
 
 
 def test_every_string_command_declares_read_through_traits() -> None:
-    every = (command.spec for command in MemoryNode().machine.gate.commands.values())
+    every = (
+        command.spec for command in MemoryNode().machine.gate.commands_by_original_name.values()
+    )
     specs = {spec.name: spec for spec in every if spec.group in ("string", "bitmap")}
     assert specs.keys() > _EXEMPT_COMMANDS | _OVERWRITING_COMMANDS | _TTL_ONLY_COMMANDS
     for name in specs.keys() - _EXEMPT_COMMANDS:
         spec = specs[name]
-        assert (Trait.READS_THROUGH in spec.traits) == (name not in _OVERWRITING_COMMANDS), name
+        assert (Trait.LOADS_MISSING_FROM_SOURCE in spec.traits) == (
+            name not in _OVERWRITING_COMMANDS
+        ), name
         changes = spec.is_write and name not in _TTL_ONLY_COMMANDS
-        assert (Trait.CHANGES_STRING in spec.traits) == changes, name
+        assert (Trait.WRITES_TO_SOURCE in spec.traits) == changes, name
 
 
 @pytest.mark.parametrize(
@@ -64,6 +68,6 @@ def test_read_through_does_not_prefetch_for_request_with_wrong_arity() -> None:
 @pytest.mark.skipif(not IS_COMPILED, reason="the pure-Python core always calls the function")
 def test_read_through_get_calls_python_only_for_missing_key() -> None:
     node = ReadThroughNode()
-    node.node.machine.gate.commands[b"GET"].function = lambda *_: b"+Python\r\n"
+    node.node.machine.gate.commands_by_original_name[b"GET"].function = lambda *_: b"+Python\r\n"
     requests = ["SET", "user:7", "Ann"], ["GET", "user:7"], ["GET", "user:8"]
     assert node.send(node.connect(), *requests) == ["OK", b"Ann", "Python"]

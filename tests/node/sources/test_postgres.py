@@ -20,7 +20,7 @@ import redis
 import clustrio
 from clustrio import Cache
 from clustrio.node.sources.declaring import DECLARED_SOURCES
-from clustrio.tools.local.cluster import PROCESSES, LocalCluster
+from clustrio.tools.local.cluster import PROCESSES_MODE, LocalCluster
 from clustrio.tools.local.server_process import ServerProcess
 
 from ...support.forked import run_command
@@ -183,7 +183,7 @@ def test_acknowledged_writes_reach_postgres_in_order_across_failover(
 ) -> None:
     extension = write_example_extension(database, tmp_path, writer='wait="1m"')
     options = {"extension": str(extension)}
-    with LocalCluster(1, 1, mode=PROCESSES, options=options) as cluster:
+    with LocalCluster(1, 1, mode=PROCESSES_MODE, options=options) as cluster:
         owner = cluster.nodes[0]
         (successor,) = cluster.replicas_of(owner)
         confirmed, ports = dict.fromkeys(range(6000, 6020), 0), [owner.port]

@@ -19,7 +19,7 @@ STILL_LOADING_ERROR = Failure("TRYAGAIN the value is still being loaded")
 @pytest.mark.parametrize("is_gated", [False, True])
 def test_missing_key_is_loaded_once_for_all_waiting_clients(is_gated: bool) -> None:
     node = ReadThroughNode()
-    node.node.machine.gate.set_required("test", is_gated)
+    node.node.machine.gate.set_required_for_all("test", is_gated)
     clients = [node.get("user:7") for _ in range(100)]
     assert node.take_work() == [b"user:7"]
     assert node.fill_load("Ann") == 1
@@ -68,7 +68,7 @@ def test_blocked_mget_does_not_recheck_all_keys_after_each_load() -> None:
         lookups.append(key)
         return False
 
-    node.node.machine.parts[SourceLoads].restore_unsaved = recall
+    node.node.machine.parts[SourceLoads].restore_unsaved_value = recall
     assert node.send(client, ["MGET", *reversed(keys)]) == []
     node.take_work()
     for _ in keys:
@@ -242,7 +242,7 @@ def test_load_is_reassigned_when_source_worker_disconnects() -> None:
     node = ReadThroughNode()
     client = node.get("user:7")
     assert node.take_work() == [b"user:7"]
-    node.node.machine.disconnect(node.worker.session)
+    node.node.machine.disconnect_client(node.worker.session)
     node.worker = node.connect()
     node.resume_clients()
     node.request_work()

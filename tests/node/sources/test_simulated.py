@@ -24,9 +24,9 @@ def do_nothing(*_: object) -> None:
 
 def start_duplicate_load(self: SourceLoads, source: Source, key: bytes) -> None:
     source.pending_keys[key] = b"%d" % self._context.rng.getrandbits(64)
-    self._leases.on_end = do_nothing
+    self._leases.on_lease_end = do_nothing
     self._leases._leases.pop((0, key), None)
-    self._leases.take(None, (0, key), source.pending_keys[key], 1_000)
+    self._leases.acquire(None, (0, key), source.pending_keys[key], 1_000)
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,9 @@ from typing import Any
 from clustrio import Cache
 from clustrio.node.client.channel import Argument
 from clustrio.node.runtime.extensions.source_worker import (
-    ChangeWriter,
     MissingKeyLoader,
     NodeConnection,
+    WriteBehindWorker,
     make_result_awaiter,
 )
 from clustrio.node.sources.declaring import FAILURE_TTL_MS, SourceFunction
@@ -50,7 +50,9 @@ def test_source_worker_supports_async_loader_and_writer() -> None:
             b"token",
             2_000,
         )
-        ChangeWriter(node, source, finish).save([(b"user:7", b"=Bob"), (b"user:8", b"")], 5)
+        WriteBehindWorker(node, source, finish).write_batch(
+            [(b"user:7", b"=Bob"), (b"user:8", b"")], 5
+        )
     assert written == [{7: b"Bob", 8: None}]
     assert node.commands == [("SOURCE", "SAVED", b"user:7", b"=Bob", 60_000, b"user:8", b"", 1)]
 
@@ -79,7 +81,7 @@ def test_saved_value_gets_short_ttl_if_ttl_function_raises() -> None:
     source = SourceFunction(load, "user:{id}", ttl=lambda text: int(text), absent_ttl=1, wait=1)
     source.writer()(lambda changes: None)
     node = RecordingNode()
-    ChangeWriter(node, source, lambda result: result).save(
+    WriteBehindWorker(node, source, lambda result: result).write_batch(
         [(b"user:7", b"=2"), (b"user:8", b"=x")], 5
     )
     saved = ("SOURCE", "SAVED", b"user:7", b"=2", 2_000, b"user:8", b"=x", FAILURE_TTL_MS)
@@ -92,9 +94,9 @@ def test_saver_rejects_unmappable_keys_and_keeps_other_changes() -> None:
 
     source = SourceFunction(load, "cost:{price}", ttl=1, absent_ttl=1, wait=1)
     node = RecordingNode()
-    saver = ChangeWriter(node, source, lambda result: result)
+    saver = WriteBehindWorker(node, source, lambda result: result)
     changes = [(b"cost:x", b"=1"), (b"cost:2.5", b"=2")]
-    assert saver.without_unmapped_keys(changes) == [(b"cost:2.5", b"=2")]
+    assert saver.reject_keys_without_row(changes) == [(b"cost:2.5", b"=2")]
     assert node.commands == [(
         "SOURCE", "REFUSED", 600_000, "no row can have this key", b"cost:x"
     )]  # fmt: skip

@@ -229,7 +229,7 @@ class WriteBehindSimulation:
         link = self.replica.connect()
         link.session.kind = ClientKind.MASTER
         for args in self.node.take_propagated():
-            link.receive(args)
+            link.send_undecoded(args)
 
     def change_random_key(self) -> None:
         key = b"user:%d" % self.rng.randrange(5)
@@ -318,10 +318,10 @@ def test_simulated_write_behind_saves_all_changes_in_order(seed: int) -> None:
 def mark_saved_without_comparing(self: WriteBehindQueue, session: Any, changes: Any) -> None:
     """Mark a change as saved without checking whether the key has changed again since."""
     again: list[Any] = [(key, self._unsaved_payload(session, key), ms) for key, _, ms in changes]
-    SAVED(self, session, [each for each in again if each[1] is not None])
+    ORIGINAL_SAVED_METHOD(self, session, [each for each in again if each[1] is not None])
 
 
-SAVED = WriteBehindQueue.saved
+ORIGINAL_SAVED_METHOD = WriteBehindQueue.mark_saved
 
 
 def drop_change(*_: object) -> None:

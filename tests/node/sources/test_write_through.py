@@ -29,7 +29,7 @@ class WriteThroughNode(ReadThroughNode):
             0,
             10,
         ]
-        self._buffer_replies(self.writer.session.id, self.writer.receive(args))
+        self._buffer_replies(self.writer.session.id, self.writer.send_undecoded(args))
 
     def take_changes(self) -> dict[bytes, bytes]:
         """Return the changes that the worker has received."""
@@ -114,7 +114,7 @@ def test_savefailed_error_distinguishes_rejection_from_timeout() -> None:
     node.pass_time(1_000)
     (reply,) = node.replies(client)
     assert reply.startswith("SAVEFAILED the database has not confirmed it yet.")
-    node.node.machine.disconnect(client.session)
+    node.node.machine.disconnect_client(client.session)
     node.save({b"user:1": b"=y"})
 
 

@@ -46,7 +46,7 @@ Position = tuple[float, float]
 
 def positions_inside_polygon(corners: list[Position], positions: list[Position]) -> list[Position]:
     scores = [float(encode_position(*position)) for position in positions]
-    found = Polygon(corners).inside([b"m"] * len(positions), scores, 0)
+    found = Polygon(corners).members_inside([b"m"] * len(positions), scores, 0)
     return [(longitude, latitude) for _, _, longitude, latitude, _ in found]
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from clustrio.node.values.glob import (
     _match_segments,
-    _parse,
+    _split_at_stars,
     compile_glob,
     glob_match,
     matches_everything,
@@ -82,7 +82,7 @@ CASES = [
 def test_glob_matchers_return_expected_results(pattern: bytes, text: bytes, expected: bool) -> None:
     assert glob_match(pattern, text) is expected
     assert compile_glob(pattern)(text) is expected
-    assert _match_segments(_parse(pattern, False), text) is expected
+    assert _match_segments(_split_at_stars(pattern, False), text) is expected
 
 
 @pytest.mark.parametrize(
@@ -183,7 +183,7 @@ def test_compiled_glob_agrees_with_segment_matcher(ignore_case: bool) -> None:
     texts = random_texts(generator, 60)
     for _ in range(400):
         pattern = random_pattern(generator)
-        segments = _parse(pattern, ignore_case)
+        segments = _split_at_stars(pattern, ignore_case)
         matcher = compile_glob(pattern, ignore_case)
         for text in texts:
             assert matcher(text) is _match_segments(segments, text), (pattern, text)

@@ -16,12 +16,12 @@ from clustrio.node.core.types.hyperloglog_format import (
     CorruptedHyperLogLogError,
     NotHyperLogLogError,
     add_elements,
-    check_untrusted,
     count,
     count_union,
     describe_runs,
     merge,
     read_registers,
+    require_valid_header,
     to_dense,
 )
 
@@ -78,7 +78,7 @@ def test_hyperloglog_estimate_is_within_3_percent(size: int) -> None:
 )
 def test_string_with_invalid_hyperloglog_header_or_size_is_rejected(value: bytes) -> None:
     with pytest.raises(NotHyperLogLogError):
-        check_untrusted(value)
+        require_valid_header(value)
 
 
 CORRUPT_RUNS = [

@@ -56,7 +56,7 @@ def test_set_scan_misses_no_member_during_random_pops(seed: int) -> None:
             break
         for _ in range(rng.randrange(20)):
             member = value.random_member(rng)
-            value.drop(member)
+            value.remove_member(member)
             removed.add(member)
         value.insert(b"came%d" % cursor)
     assert everything <= seen | removed
@@ -69,7 +69,7 @@ def test_hash_random_members_are_distinct_existing_fields(seed: int) -> None:
         value.put(b"%d" % number, b"")
     assert value.random_member(rng) in value
     for number in range(100):
-        value.take(b"%d" % number)
+        value.pop_field(b"%d" % number)
     picked = value.random_members(150, rng)
     assert len(set(picked)) == 150
     assert value.keys() >= set(picked)

@@ -23,7 +23,7 @@ def test_scan_of_unchanged_collection_returns_each_member_once(
     seen = []
     cursor = 0
     while True:
-        cursor, found = index.window(cursor, count)
+        cursor, found = index.members_from_cursor(cursor, count)
         assert len(found) >= count or not cursor
         assert len(found) < count + 10
         seen += found
@@ -81,7 +81,7 @@ def test_scan_returns_hash_collisions_in_same_batch() -> None:
     counts = []
     cursor = 0
     while True:
-        cursor, found = index.window(cursor, 1)
+        cursor, found = index.members_from_cursor(cursor, 1)
         counts.append(found.count(b"x1"))
         if not cursor:
             break
@@ -122,15 +122,15 @@ def test_sets_hashes_and_zsets_release_memory_when_they_shrink() -> None:
     for name in names:
         members.insert(name)
         fields.put(name, name)
-        fields.expire_at(name, 7)
+        fields.expire_field_at(name, 7)
         scores.put(name, 1.0)
     expiring, ranked = fields.copy(), scores.copy()
     expiring.put(b"stays", b"")
-    expiring.take_dead(7)
-    ranked.remove(0, 4990)
+    expiring.pop_expired_fields(7)
+    ranked.remove_rank_range(0, 4990)
     for name in names[10:]:
         members.take(name)
-        fields.take(name)
+        fields.pop_field(name)
         scores.discard(name)
     for value, remaining_count in ((members, 10), (fields, 10), (scores, 10)):
         assert sorted(value) == names[:remaining_count]

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from clustrio.node.commands.stream_info import group_lag
-from clustrio.node.commands.stream_reading import UNKNOWN, advance_group
+from clustrio.node.commands.stream_reading import UNKNOWN_ENTRIES_READ, advance_group_last_id
 from clustrio.node.core import StreamValue
 from clustrio.node.data.collection_limits import CollectionLimits
 from clustrio.node.values.streamids import (
@@ -131,19 +131,19 @@ def make_stream(count: int) -> StreamValue:
 
 def test_consumer_group_tracks_entries_read_and_lag() -> None:
     value = make_stream(5)
-    group = value.create_group(b"g", 0, UNKNOWN)
+    group = value.create_group(b"g", 0, UNKNOWN_ENTRIES_READ)
     assert group is not None
-    assert value.create_group(b"g", 0, UNKNOWN) is None
+    assert value.create_group(b"g", 0, UNKNOWN_ENTRIES_READ) is None
     assert group_lag(value, group) == 5
-    advance_group(value, group, 1)
+    advance_group_last_id(value, group, 1)
     assert (group.entries_read, group_lag(value, group)) == (1, 4)
-    advance_group(value, group, 2)
+    advance_group_last_id(value, group, 2)
     assert (group.entries_read, group_lag(value, group)) == (2, 3)
     value.delete(4)
     assert group_lag(value, group) is None
-    advance_group(value, group, 3)
-    assert group.entries_read == UNKNOWN
-    advance_group(value, group, 5)
+    advance_group_last_id(value, group, 3)
+    assert group.entries_read == UNKNOWN_ENTRIES_READ
+    advance_group_last_id(value, group, 5)
     assert (group.entries_read, group_lag(value, group)) == (5, 0)
 
 
@@ -154,7 +154,7 @@ def test_consumer_group_lag_stays_known_after_first_entry_is_deleted() -> None:
     value.delete(1)
     assert group_lag(value, group) == 4
     # All remaining entries are unread, regardless of the counter.
-    for group.entries_read in (2, UNKNOWN):
+    for group.entries_read in (2, UNKNOWN_ENTRIES_READ):
         assert group_lag(value, group) == 4
     value.delete(3)
     assert group_lag(value, group) is None
@@ -162,7 +162,9 @@ def test_consumer_group_lag_stays_known_after_first_entry_is_deleted() -> None:
 
 def test_lag_of_consumer_groups_created_mid_stream_at_end_or_past_end() -> None:
     value = make_stream(5)
-    groups = [value.create_group(b"%d" % last_id, last_id, UNKNOWN) for last_id in (3, 9, 5)]
+    groups = [
+        value.create_group(b"%d" % last_id, last_id, UNKNOWN_ENTRIES_READ) for last_id in (3, 9, 5)
+    ]
     middle, future, end = filter(None, groups)
     assert [group_lag(value, group) for group in (middle, future, end)] == [None, None, 0]
     value.trim_to_length(2, False)

@@ -14,7 +14,7 @@ from clustrio.gossip.members import forget_node
 from clustrio.tools.laboratory.sim.bug_injection import inject_bugs
 from clustrio.tools.laboratory.sim.nodes.cli import BUGS
 from clustrio.tools.laboratory.sim.nodes.cluster import CLASSIC_DIRECTIVES, Cluster
-from clustrio.tools.laboratory.sim.nodes.isolation import run_isolated
+from clustrio.tools.laboratory.sim.nodes.isolation import run_in_simulated_child
 
 
 class SimulatedClusterFactory:
@@ -37,7 +37,7 @@ class SimulatedClusterFactory:
         cluster = self(
             formed=False, shards=shards, replicas=0, spares=spares, **CLASSIC_DIRECTIVES | options
         )
-        cluster.create(replica_counts)
+        cluster.create_classic_cluster(replica_counts)
         assert cluster.run_until_healthy(), "the cluster didn't form"
         return cluster
 
@@ -81,6 +81,6 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
                 failures.append(f"{name} crashed:\n{''.join(traceback.format_exception(crash))}")
         return failures
 
-    if failures := run_isolated(run):
+    if failures := run_in_simulated_child(run):
         pytest.fail("\n".join(failures), pytrace=False)
     return True

@@ -32,9 +32,9 @@ class Traffic(Workload):
     def wait_for_more_writes(self, writes: int = 15) -> None:
         """Run until the cluster has acknowledged more writes."""
         expected_count = len(self.acknowledged_writes) + writes
-        assert self._cluster.until(lambda: len(self.acknowledged_writes) >= expected_count, 15)
+        assert self._cluster.run_until(lambda: len(self.acknowledged_writes) >= expected_count, 15)
 
-    def check(self) -> None:
+    def assert_no_anomalies(self) -> None:
         """Stop the clients, and assert that no write was lost and no read was stale."""
         values = self.final_values()
         assert list(linearizability_violations(self.records, values)) == []

@@ -2,7 +2,7 @@
 
 import os
 
-from clustrio.node.runtime.clients.containment import FATAL_BUGS_VARIABLE
+from clustrio.node.runtime.clients.containment import FATAL_BUGS_ENV_VAR
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.laboratory.sim.bug_injection import inject_bugs
 from clustrio.tools.laboratory.sim.durable.bugs import BUGS
@@ -26,7 +26,7 @@ def offer_slot_too_early(cluster: Cluster) -> Node:
 def test_durable_primary_logs_and_counts_failed_assertion_and_steps_down(
     simulate: SimulatedClusterFactory,
 ) -> None:
-    del os.environ[FATAL_BUGS_VARIABLE]  # The test runs in a child process.
+    del os.environ[FATAL_BUGS_ENV_VAR]  # The test runs in a child process.
     cluster = durable(simulate, 2, 1)
     keys = cluster.write_keys(5, "{b}")
     source = offer_slot_too_early(cluster)
@@ -37,7 +37,7 @@ def test_durable_primary_logs_and_counts_failed_assertion_and_steps_down(
         f"{source}   # Durable shard: this node is no longer the primary"
     )
     assert source.info("stats")["failed_assertions"] == "1"
-    assert cluster.until(lambda: cluster.missing_keys(keys[:1]) == [])
+    assert cluster.run_until(lambda: cluster.missing_keys(keys[:1]) == [])
     assert cluster.missing_keys(keys) == []
 
 

@@ -13,7 +13,7 @@ USERS = "default off\nuser admin on >password ~* &* +@all"
 
 
 def log_in(cluster: Cluster) -> None:
-    assert cluster.until(lambda: all(node.is_serving for node in cluster.nodes))
+    assert cluster.run_until(lambda: all(node.is_serving for node in cluster.nodes))
     for node in cluster.nodes:
         assert node.call("AUTH", "admin", "password") == b"OK"
 
@@ -42,7 +42,7 @@ def test_cluster_secret_alone_authenticates_nodes_and_rotation_keeps_links(
     assert cluster.log_lines_containing("Connecting to MASTER") == connections
 
     assert cluster.nodes[0].call("CLUSTER", "SHAPE", 2, 2) == b"OK"
-    assert cluster.until(lambda: len({cluster.owner(key) for key in keys}) == 2)
+    assert cluster.run_until(lambda: len({cluster.owner(key) for key in keys}) == 2)
     assert cluster.run_until_healthy()
     assert cluster.missing_keys(keys) == []
     assert not cluster.log_lines_containing("Cannot authenticate")
@@ -69,7 +69,7 @@ def test_psync_failover_is_rejected_in_cluster_mode(simulate: SimulatedClusterFa
     identity = replica.info("replication")["master_replid"]
     assert "not allowed in cluster mode" in str(replica.call("PSYNC", identity, "x", "FAILOVER"))
     keys = cluster.write_keys(3)
-    assert cluster.until(lambda: len(replica.string_values()) == len(keys), 5)
+    assert cluster.run_until(lambda: len(replica.string_values()) == len(keys), 5)
 
 
 def test_replconf_attach_to_durable_shard_requires_node_authentication(

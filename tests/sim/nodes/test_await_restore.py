@@ -11,12 +11,12 @@ def cluster_awaiting_restore(simulate: SimulatedClusterFactory, **options: objec
     cluster = simulate(
         formed=False, cluster_await_restore="yes", cluster_node_timeout=1000, **options
     )
-    assert cluster.until(lambda: is_plan_done(cluster))
+    assert cluster.run_until(lambda: is_plan_done(cluster))
     return cluster
 
 
 def is_plan_done(cluster: Cluster) -> bool:
-    return all(node.plan[0] == "done" for node in cluster.nodes)
+    return all(node.plan_state_and_reason[0] == "done" for node in cluster.nodes)
 
 
 @pytest.mark.parametrize("durable", ["no", "yes"])
@@ -33,11 +33,11 @@ def test_await_restore_state_survives_restarts_and_scaling(
     assert primary.call("FUNCTION", "LOAD", library) == b"stock"
     primary.call("CLUSTER", "SHAPE", 2, 1)
     cluster.run(1)
-    assert cluster.until(lambda: is_plan_done(cluster))
+    assert cluster.run_until(lambda: is_plan_done(cluster))
     cluster.run(2)
     for node in cluster.nodes:
         node.restart(cluster_await_restore="no")
-    assert cluster.until(lambda: is_plan_done(cluster))
+    assert cluster.run_until(lambda: is_plan_done(cluster))
     cluster.client = cluster.new_client()
     assert all("restore" in str(node.not_ready_reason) for node in cluster.nodes)
     for request in (("GET", "key:0"), ("SET", "key:0", 1), ("EVAL", "return 1", 1, "key:0")):

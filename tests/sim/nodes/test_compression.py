@@ -52,7 +52,7 @@ def test_shards_are_drained_if_their_keys_only_fit_when_compressed(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster, keys = shrink_to_one_shard(simulate, common_bytes=29_000)
-    assert cluster.run_until_healthy(20), cluster.status()
+    assert cluster.run_until_healthy(20), cluster.unsettled_reason()
     assert cluster.nodes[0].call("DBSIZE") == len(keys)
 
 
@@ -61,5 +61,5 @@ def test_drain_stops_before_incompressible_keys_fill_the_target(
 ) -> None:
     cluster, _ = shrink_to_one_shard(simulate, common_bytes=0)
     cluster.run(10)
-    assert "no room" in cluster.nodes[0].plan[1]
+    assert "no room" in cluster.nodes[0].plan_state_and_reason[1]
     assert cluster.log_lines_containing("OOM") == []

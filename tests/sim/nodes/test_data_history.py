@@ -20,12 +20,14 @@ LIBRARY = "#!lua name=large\nredis.register_function('one', function() return 1 
 def _stop(cluster: Cluster, *nodes: Node) -> None:
     for node in nodes:
         node.terminate()
-    assert cluster.until(lambda: not any(node.is_up for node in nodes), 15)
+    assert cluster.run_until(lambda: not any(node.is_up for node in nodes), 15)
 
 
 def _follow_takeover_advice(cluster: Cluster, observer: Node, best: Node) -> None:
-    assert cluster.until(lambda: observer.plan[0] == "blocked", 10), observer.plan
-    assert f"CLUSTER FAILOVER TAKEOVER on {best.name}/" in observer.plan[1]
+    assert cluster.run_until(lambda: observer.plan_state_and_reason[0] == "blocked", 10), (
+        observer.plan_state_and_reason
+    )
+    assert f"CLUSTER FAILOVER TAKEOVER on {best.name}/" in observer.plan_state_and_reason[1]
     cluster.run(15)
     assert not best.is_primary
     assert best.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
@@ -84,7 +86,7 @@ def test_old_disk_reattached_after_takeover_sets_aside_only_newer_keys(
     replica, primary = cluster.nodes
     disk = primary.swap_disk()
     replica.start()
-    assert cluster.until(lambda: replica.owns("key:0"), 10)
+    assert cluster.run_until(lambda: replica.owns_key("key:0"), 10)
     cluster.run(LONGER_THAN_FORGET_BAN_S)
     primary.swap_disk(disk)
     assert cluster.run_until_logged("were set aside", 30)
@@ -99,7 +101,7 @@ def test_shard_with_give_up_never_waits_for_disk_with_newest_data(
     disk = primary.swap_disk()
     replica.start()
     cluster.run(15)
-    assert replica.plan[0] == "blocked"
+    assert replica.plan_state_and_reason[0] == "blocked"
     primary.swap_disk(disk)
     assert cluster.run_until_healthy(30)
     assert cluster.missing_keys(keys) == []
@@ -114,8 +116,8 @@ def test_give_up_never_blocks_restarted_primary_until_replica_is_forgotten(
     primary.restart()
     cluster.run(15)
     assert primary.not_ready_reason
-    assert primary.plan[0] == "blocked"
-    assert f"{replica.name}/6379 may have newer data" in primary.plan[1]
+    assert primary.plan_state_and_reason[0] == "blocked"
+    assert f"{replica.name}/6379 may have newer data" in primary.plan_state_and_reason[1]
     assert primary.call("CLUSTER", "FORGET", replica.node_id) == b"OK"
     assert cluster.missing_keys(keys) == []
 
@@ -155,7 +157,7 @@ def test_primary_restarted_from_pre_replication_snapshot_yields_to_replica(
     assert cluster.call("SET", "brief", 1, "PX", 500) == b"OK"
     assert primary.call("SAVE") == b"OK"
     primary.call("CLUSTER", "SHAPE", 1, 1)
-    assert cluster.until(lambda: primary.replicas and cluster.is_settled_and_healthy(), 30)
+    assert cluster.run_until(lambda: primary.replicas and cluster.is_settled_and_healthy(), 30)
     keys += cluster.write_keys(10)
     cluster.run(0.5)
     cluster.isolate(primary)
@@ -196,7 +198,7 @@ def test_restarted_replica_without_keys_is_not_elected(simulate: SimulatedCluste
     keys = cluster.write_keys(3, "{b}")
     cluster.isolate(primary)
     replica.start()
-    assert not cluster.until(lambda: replica.is_primary, 4 * TIMEOUT_MS / 1000)
+    assert not cluster.run_until(lambda: replica.is_primary, 4 * TIMEOUT_MS / 1000)
     cluster.heal()
     assert cluster.run_until_healthy(30)
     assert cluster.missing_keys(keys) == []
@@ -213,7 +215,7 @@ def test_restarted_replica_without_cluster_join_waits_for_its_primary(
     keys = cluster.write_keys(3, "{b}")
     primary.kill()
     replica.start()
-    assert not cluster.until(lambda: replica.is_primary, 15)
+    assert not cluster.run_until(lambda: replica.is_primary, 15)
     primary.start()
     assert cluster.missing_keys(keys) == []
 
@@ -230,7 +232,7 @@ def test_replaced_primary_sets_aside_only_its_unreplicated_keys(
     cluster.isolate(primary)
     assert primary.call("MSET", "{x}1", 1, "{x}2", 2) == b"OK"
     assert primary.call("APPEND", "key:3", "!") == 6
-    assert cluster.until(lambda: any(node.is_primary for node in replicas), 10)
+    assert cluster.run_until(lambda: any(node.is_primary for node in replicas), 10)
     if restarts:
         primary.restart()
     cluster.heal()
@@ -306,7 +308,7 @@ def _reset_and_recreate_cluster(cluster: Cluster, primary: Node, replica: Node) 
     for node in sorted(cluster.nodes, key=lambda node: node.is_primary):
         assert node.call("CLUSTER", "RESET", "HARD") == b"OK"
     cluster.nodes[:] = primary, replica
-    cluster.create([1])
+    cluster.create_classic_cluster([1])
     assert cluster.run_until_healthy(30)
 
 
@@ -359,7 +361,7 @@ def test_restart_into_durable_mode_sets_aside_writes_missing_on_new_primary(
     cluster.run(2)
     cluster.isolate(primary)
     assert primary.call("SET", "key:0", "key:0") == b"OK"
-    assert cluster.until(lambda: any(node.is_primary for node in replicas), 10)
+    assert cluster.run_until(lambda: any(node.is_primary for node in replicas), 10)
     for node in cluster.nodes:
         node.kill()
     cluster.heal()
@@ -379,11 +381,11 @@ def test_replica_records_a_new_branch_in_its_aof_before_the_writes_of_that_branc
     cluster.write_keys(2, "{b}old")
     cluster.run(0.1)
     former.kill()
-    assert cluster.until(lambda: successor.is_primary, 15)
+    assert cluster.run_until(lambda: successor.is_primary, 15)
     cluster.write_keys(1, "{b}new")
     former.start()
-    assert cluster.until(lambda: "{b}new:0" in former.string_values(), 15)
+    assert cluster.run_until(lambda: "{b}new:0" in former.string_values(), 15)
     cluster.run(0.1)
     (aof,) = [data for path, data in former.disk.files.items() if path.endswith(".incr.aof")]
-    branch = successor.machine.replication.lineage.tips[-1].branch
+    branch = successor.machine.replication.lineage.branch_tips[-1].branch_id
     assert aof.index(branch.encode()) < aof.index(b"{b}new:0")

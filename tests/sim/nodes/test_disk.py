@@ -17,7 +17,7 @@ def contents_after_power_failure(*, syncs_file: bool, syncs_directory: bool) -> 
         if syncs_file:
             disk.sync(inode)
         if syncs_directory:
-            disk.sync(disk.find("."))
+            disk.sync(disk.lookup_or_raise("."))
         disk.lose_power()
         data = disk.files.get("/data/file")
         found.add(None if data is None else bytes(data))
@@ -38,9 +38,9 @@ def test_simulated_rename_survives_power_loss_after_target_directory_fsync() -> 
     for seed in range(50):
         disk = Disk(Random(seed))
         disk.link("file", Inode())
-        disk.sync(disk.find("."))
+        disk.sync(disk.lookup_or_raise("."))
         disk.link("old", Directory())
         disk.rename("file", "old/file")
-        disk.sync(disk.find("old"))
+        disk.sync(disk.lookup_or_raise("old"))
         disk.lose_power()
         assert list(disk.files) == ["/data/old/file"]

@@ -84,8 +84,10 @@ def check_recovery(cluster: Cluster, primary: Node, replica: Node) -> None:
     """Free the replica's disk, and check that its memory and its files catch up."""
     replica.disk.is_full = False
     state = replica.machine.persistence
-    assert cluster.until(lambda: replica.digest() == primary.digest(), 20)
-    assert cluster.until(lambda: state.aof_state.value == "on" and not state.rejects_writes, 200)
+    assert cluster.run_until(lambda: replica.digest() == primary.digest(), 20)
+    assert cluster.run_until(
+        lambda: state.aof_state.value == "on" and not state.rejects_writes, 200
+    )
     cluster.run(2)
     cluster.isolate(replica)
     replica.restart()

@@ -11,8 +11,10 @@ from .durable import Traffic, durable, durable_info_field
 def wait_for_new_owner(cluster: Cluster, old: Node, key: str = "log:0") -> Node:
     """Run until another node owns a key, and return that node."""
     others = [node for node in cluster.nodes if node is not old]
-    assert cluster.until(lambda: any(node.owns(key) and node.is_primary for node in others), 10)
-    return next(node for node in others if node.owns(key))
+    assert cluster.run_until(
+        lambda: any(node.owns_key(key) and node.is_primary for node in others), 10
+    )
+    return next(node for node in others if node.owns_key(key))
 
 
 def restart_all(cluster: Cluster) -> None:
@@ -34,7 +36,7 @@ def test_durable_shard_elects_replica_with_all_writes(simulate: SimulatedCluster
     cluster.heal()
     assert wait_for_new_owner(cluster, primary) is ahead
     traffic.wait_for_more_writes()
-    traffic.check()
+    traffic.assert_no_anomalies()
 
 
 @pytest.mark.parametrize("policy", ["everysec", "always"])
@@ -46,7 +48,7 @@ def test_durable_shard_survives_kill_9_of_all_nodes(
     traffic.wait_for_more_writes()
     restart_all(cluster)
     traffic.wait_for_more_writes()
-    traffic.check()
+    traffic.assert_no_anomalies()
 
 
 def test_two_node_durable_shard_with_witness_survives_node_loss(
@@ -59,13 +61,13 @@ def test_two_node_durable_shard_with_witness_survives_node_loss(
     successor = wait_for_new_owner(cluster, lost)
     traffic.wait_for_more_writes()
     lost.start()
-    assert cluster.until(lambda: durable_info_field(successor, "copies") == 2)
+    assert cluster.run_until(lambda: durable_info_field(successor, "copies") == 2)
     lost.kill()
     assert cluster.call("SET", "{log:0}alone", 1) == b"OK"
     traffic.wait_for_more_writes()
     lost.start()
     traffic.wait_for_more_writes()
-    traffic.check()
+    traffic.assert_no_anomalies()
 
 
 def test_durable_replica_with_full_disk_loses_no_writes(simulate: SimulatedClusterFactory) -> None:
@@ -81,7 +83,7 @@ def test_durable_replica_with_full_disk_loses_no_writes(simulate: SimulatedClust
     traffic.stop()
     restart_all(cluster)
     assert cluster.run_until_healthy(15)
-    traffic.check()
+    traffic.assert_no_anomalies()
     assert len({node.digest() for node in cluster.nodes}) == 1
 
 
@@ -97,7 +99,7 @@ def test_durable_member_does_not_vote_if_power_loss_may_have_truncated_log(
     ahead.power_off()
     ahead.start()
     cluster.heal()
-    assert not cluster.until(lambda: behind.owns(keys[0]) or ahead.owns(keys[0]), 6)
+    assert not cluster.run_until(lambda: behind.owns_key(keys[0]) or ahead.owns_key(keys[0]), 6)
     primary.start()
     assert cluster.run_until_healthy(15)
     assert cluster.missing_keys(keys) == []
@@ -118,7 +120,7 @@ def test_durable_member_with_truncated_aof_is_not_elected(
     del increment[len(increment) // 2 :]
     truncated.start()
     behind.start()
-    assert not cluster.until(lambda: truncated.is_primary or behind.is_primary, 4)
+    assert not cluster.run_until(lambda: truncated.is_primary or behind.is_primary, 4)
     assert durable_info_field(truncated, "incomplete") == 1
     primary.start()
     assert cluster.run_until_healthy(15)
@@ -132,9 +134,9 @@ def test_durable_member_resyncs_after_its_aof_is_moved_away(
     cluster = durable(simulate, 1, 2)
     keys, member = cluster.write_keys(5), cluster.owner("key").replicas[0]
     member.kill()
-    member.move_aof()
+    member.rename_aof_directory()
     member.start()
-    assert cluster.until(lambda: durable_info_field(member, "incomplete") == 0, 10)
+    assert cluster.run_until(lambda: durable_info_field(member, "incomplete") == 0, 10)
     assert sorted(member.string_values()) == keys
 
 
@@ -154,16 +156,16 @@ def test_durable_mode_can_be_enabled_and_disabled_at_runtime(
     replicas = primary.replicas
     for node in (*replicas, primary):
         assert node.call("CONFIG", "SET", "cluster-durable", "yes") == b"OK"
-    assert cluster.until(lambda: durable_info_field(primary, "copies") == 3, 10)
-    assert cluster.until(lambda: durable_info_field(replicas[0], "members") == 3, 10)
+    assert cluster.run_until(lambda: durable_info_field(primary, "copies") == 3, 10)
+    assert cluster.run_until(lambda: durable_info_field(replicas[0], "members") == 3, 10)
     assert cluster.missing_keys(keys) == []
     assert "on the primary" in str(replicas[0].call("CONFIG", "SET", "cluster-durable", "no"))
     primary.call("CONFIG", "SET", "cluster-durable", "no")
-    assert cluster.until(lambda: durable_info_field(primary, "members") is None, 10)
+    assert cluster.run_until(lambda: durable_info_field(primary, "members") is None, 10)
     for node in replicas:
         assert node.call("CONFIG", "SET", "cluster-durable", "no") == b"OK"
     primary.call("SET", "key", "later")
-    assert cluster.until(lambda: primary.call("WAIT", 2, 1000) == 2, 10)
+    assert cluster.run_until(lambda: primary.call("WAIT", 2, 1000) == 2, 10)
 
 
 def test_durable_replica_rejoins_after_primary_toggles_durable_mode(
@@ -172,9 +174,9 @@ def test_durable_replica_rejoins_after_primary_toggles_durable_mode(
     cluster = durable(simulate, 1, 1)
     primary = cluster.owner("key")
     primary.call("CONFIG", "SET", "cluster-durable", "no")
-    assert cluster.until(lambda: durable_info_field(primary, "members") is None, 10)
+    assert cluster.run_until(lambda: durable_info_field(primary, "members") is None, 10)
     primary.call("CONFIG", "SET", "cluster-durable", "yes")
-    assert cluster.until(lambda: durable_info_field(primary, "copies") == 2, 10)
+    assert cluster.run_until(lambda: durable_info_field(primary, "copies") == 2, 10)
 
 
 def test_durable_member_restarts_empty_after_hard_reset(simulate: SimulatedClusterFactory) -> None:
@@ -182,14 +184,14 @@ def test_durable_member_restarts_empty_after_hard_reset(simulate: SimulatedClust
     primary = cluster.owner("key")
     member = primary.replicas[0]
     cluster.write_keys(1)
-    assert cluster.until(member.string_values)
+    assert cluster.run_until(member.string_values)
     assert primary.call("CLUSTER", "FORGET", member.call("CLUSTER", "MYID")) == b"OK"
-    assert cluster.until(lambda: durable_info_field(member, "member") == 0, 10)
+    assert cluster.run_until(lambda: durable_info_field(member, "member") == 0, 10)
     cluster.isolate(member)
     assert member.call("CLUSTER", "RESET", "HARD") == b"OK"
     assert cluster.run_until_logged("Background AOF rewrite finished successfully", 10)
     member.restart()
-    assert cluster.until(lambda: member.call("DBSIZE") == 0, 5)
+    assert cluster.run_until(lambda: member.call("DBSIZE") == 0, 5)
     assert member.call("CLUSTER", "SLOTS") == []
 
 
@@ -200,4 +202,4 @@ def test_witness_elects_replica_when_primary_loses_inbound_traffic(
     primary = cluster.owner("key")
     (replica,) = primary.replicas
     cluster.cut([node for node in cluster.nodes if node is not primary], [primary])
-    assert cluster.until(lambda: replica.is_primary, 5)
+    assert cluster.run_until(lambda: replica.is_primary, 5)

@@ -21,15 +21,17 @@ def test_node_that_was_down_while_its_durable_shard_was_removed_rejoins(
     keys, spare = cluster.write_keys(30), cluster.nodes[3]
     if spare.primary:
         spare.call("CLUSTER", "FAILOVER")
-        assert cluster.until(lambda: spare.is_primary)
+        assert cluster.run_until(lambda: spare.is_primary)
     cluster.nodes[0].call("CLUSTER", "SHAPE", 1, 2)
     spare.kill()
     assert cluster.run_until_logged("this node has left the shard", 30)
     spare.start()
     # The other nodes may have forgotten the silent spare, which bans it for a minute.
-    assert cluster.until(lambda: cluster.is_settled_and_healthy() and not spare.string_values(), 90)
+    assert cluster.run_until(
+        lambda: cluster.is_settled_and_healthy() and not spare.string_values(), 90
+    )
     spare.call("CLUSTER", "SHAPE", 2, 1)
-    assert cluster.until(lambda: spare.string_values() and cluster.is_settled_and_healthy(), 15)
+    assert cluster.run_until(lambda: spare.string_values() and cluster.is_settled_and_healthy(), 15)
     assert cluster.missing_keys(keys) == []
 
 
@@ -93,11 +95,11 @@ def test_first_node_recovers_from_power_loss_while_creating_durable_shard(
         if is_first and cluster.log_lines_containing("durable mode is now enabled"):
             node.crash_at_disk_operation(operation, loses_power=True)
 
-    cluster.observers.append(crash_soon)
+    cluster.event_observers.append(crash_soon)
     cluster.spawn(cluster.new_client().call_with_retries("SET", "key", 0))
-    assert cluster.until(lambda: not node.is_up, 10)
+    assert cluster.run_until(lambda: not node.is_up, 10)
     node.start()
-    assert cluster.until(lambda: node.call("SET", "key", 1) == b"OK", 10)
+    assert cluster.run_until(lambda: node.call("SET", "key", 1) == b"OK", 10)
 
 
 def test_takeover_in_dissolved_durable_shard_stops_both_primaries_serving(
@@ -116,7 +118,7 @@ def test_takeover_in_dissolved_durable_shard_stops_both_primaries_serving(
     assert cluster.run_until_logged("durable mode is now disabled", 10)
     stale.start()
     primary.call("CONFIG", "SET", "cluster-durable", "yes")
-    assert cluster.until(lambda: primary.call("SET", "key", "new") == b"OK", 10)
+    assert cluster.run_until(lambda: primary.call("SET", "key", "new") == b"OK", 10)
     assert stale.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
     cluster.run(3)
     changes = len(cluster.log_lines_containing("became"))
@@ -127,13 +129,14 @@ def test_takeover_in_dissolved_durable_shard_stops_both_primaries_serving(
     assert primary.not_ready_reason
     assert stale.not_ready_reason
     assert stale.call("CLUSTER", "DELSLOTSRANGE", 0, 16_383) == b"OK"
-    assert cluster.until(lambda: cluster.call("GET", "key") == b"new", 10)
+    assert cluster.run_until(lambda: cluster.call("GET", "key") == b"new", 10)
     assert not primary.not_ready_reason
 
 
 def inject_member_votes_as_witness_bug(replace: PatchFunction) -> None:
     replace(
-        voting.witness_appointment, lambda config, voter: config.witness and config.witness.since
+        voting.witness_appointment_version,
+        lambda config, voter: config.witness and config.witness.since,
     )
 
 
@@ -148,11 +151,11 @@ def test_durable_member_that_lost_its_aof_does_not_vote_as_witness(
     behind.kill()
     assert cluster.call("SET", "key", "acknowledged") == b"OK"
     primary.kill()
-    primary.move_aof()
+    primary.rename_aof_directory()
     with inject_bugs(*[inject_member_votes_as_witness_bug] if has_bug else []):
         primary.start()
         behind.start()
-        assert cluster.until(lambda: behind.is_primary, 5) is has_bug
+        assert cluster.run_until(lambda: behind.is_primary, 5) is has_bug
     assert has_bug or isinstance(cluster.call("GET", "key"), Exception)
 
 
@@ -166,7 +169,9 @@ def test_former_primary_keeps_old_data_in_full_sync_only_if_memory_allows(
         assert cluster.call("SETRANGE", f"key:{number}", 100_000, "x") == 100_001
     cluster.isolate(old)
     assert isinstance(old.call("SET", "key", "never committed"), Exception)
-    assert cluster.until(lambda: any(node.is_primary for node in cluster.nodes if node is not old))
+    assert cluster.run_until(
+        lambda: any(node.is_primary for node in cluster.nodes if node is not old)
+    )
     cluster.heal()
     assert cluster.run_until_logged("Loading DB in memory")
     # The former primary keeps its old data, and so stays electable, only if both data sets fit in
@@ -202,7 +207,7 @@ def test_durable_shard_survives_crash_of_all_nodes_while_sync_replaces_aof(
     keys = cluster.write_keys(20)
     primary, replica = start_full_sync(cluster)
     replica.crash_at_disk_operation(operation)
-    cluster.until(lambda: not replica.is_up, 1)
+    cluster.run_until(lambda: not replica.is_up, 1)
     primary.restart()
     replica.restart()
     assert cluster.run_until_healthy(15)
@@ -222,7 +227,7 @@ def test_durable_member_that_flushed_its_data_for_full_sync_still_votes(
     primary.restart()
     if restarts:
         replica.restart()
-    assert cluster.until(lambda: primary.is_primary, 2.5)
+    assert cluster.run_until(lambda: primary.is_primary, 2.5)
     assert cluster.run_until_healthy(15)
     assert cluster.missing_keys(keys) == []
 
@@ -234,16 +239,16 @@ def test_keys_deleted_after_leaving_durable_shard_stay_deleted_on_restart(
     cluster.write_keys(30)
     spare = cluster.nodes[3]
     spare.call("CLUSTER", "FAILOVER")
-    assert cluster.until(lambda: spare.is_primary)
+    assert cluster.run_until(lambda: spare.is_primary)
     cluster.nodes[0].call("CLUSTER", "SHAPE", 1, 2)
     spare.kill()
     assert cluster.run_until_logged("this node has left the shard", 30)
     spare.start()
     assert cluster.run_until_logged("slots that belong to other nodes", 90)
     spare.terminate()
-    assert cluster.until(lambda: not spare.is_up)
+    assert cluster.run_until(lambda: not spare.is_up)
     spare.start()
-    assert cluster.until(lambda: spare.is_serving)
+    assert cluster.run_until(lambda: spare.is_serving)
     assert spare.string_values() == {}
 
 
@@ -254,7 +259,7 @@ def test_forgotten_member_serves_once_the_other_nodes_have_accepted_it_again(
     primary = cluster.owner("key:0")
     other, forgotten = primary.replicas
     cluster.isolate(forgotten)
-    assert cluster.until(lambda: forgotten.node_id not in other.gossip.nodes, 30)
+    assert cluster.run_until(lambda: forgotten.node_id not in other.gossip_state.nodes, 30)
     cluster.heal()
     cluster.run(5)
     # A restart lifts the ban.
@@ -262,5 +267,5 @@ def test_forgotten_member_serves_once_the_other_nodes_have_accepted_it_again(
     primary.restart()
     assert cluster.run_until_healthy(15)
     assert forgotten.call("CLUSTER", "FAILOVER") == b"OK"
-    assert cluster.until(lambda: forgotten.is_primary, 5)
-    assert cluster.until(lambda: forgotten.call("SET", "key:0", 1) == b"OK", 5)
+    assert cluster.run_until(lambda: forgotten.is_primary, 5)
+    assert cluster.run_until(lambda: forgotten.call("SET", "key:0", 1) == b"OK", 5)

@@ -34,15 +34,15 @@ def test_emptied_durable_shard_can_fail_over_and_import_slots_again(
     successor = first.replicas[0]
     traffic.wait_for_more_writes(60)
     start_slot_migration(first, second, 8191)
-    assert cluster.until(lambda: key_counts(cluster) == [0, 0, 0, 8, 8, 8], 10)
+    assert cluster.run_until(lambda: key_counts(cluster) == [0, 0, 0, 8, 8, 8], 10)
     successor.call("CLUSTER", "FAILOVER")
-    assert cluster.until(lambda: first.primary is successor, 10)
+    assert cluster.run_until(lambda: first.primary is successor, 10)
     traffic.wait_for_more_writes()
     start_slot_migration(second, successor, 8191)
-    assert cluster.until(lambda: successor.owns(FIRST_SHARD_KEY), 10)
+    assert cluster.run_until(lambda: successor.owns_key(FIRST_SHARD_KEY), 10)
     traffic.wait_for_more_writes()
-    traffic.check()
-    assert cluster.until(lambda: sum(key_counts(cluster)) == 3 * 8, 10)
+    traffic.assert_no_anomalies()
+    assert cluster.run_until(lambda: sum(key_counts(cluster)) == 3 * 8, 10)
 
 
 @pytest.mark.parametrize("victim", [FIRST_SHARD_KEY, SECOND_SHARD_KEY])
@@ -59,7 +59,7 @@ def test_durable_slot_migration_loses_nothing_when_either_primary_dies(
     lost.kill()
     traffic.wait_for_more_writes(60)
     lost.start()
-    assert cluster.until(lambda: not any(node.not_ready_reason for node in cluster.nodes), 10)
-    traffic.check()
+    assert cluster.run_until(lambda: not any(node.not_ready_reason for node in cluster.nodes), 10)
+    traffic.assert_no_anomalies()
     # No node keeps a partial copy, or keys that its shard has given away.
-    assert cluster.until(lambda: sum(key_counts(cluster)) == 3 * 8, 10)
+    assert cluster.run_until(lambda: sum(key_counts(cluster)) == 3 * 8, 10)

@@ -35,12 +35,12 @@ def test_plan_is_blocked_if_power_failures_leave_too_few_voters(
     cluster.client.disconnect_all()
     cluster.run(6)
     for node in cluster.nodes:
-        assert node.plan[0] == "blocked", node.plan
-        assert "TAKEOVER on the member with the newest log" in node.plan[1]
+        assert node.plan_state_and_reason[0] == "blocked", node.plan_state_and_reason
+        assert "TAKEOVER on the member with the newest log" in node.plan_state_and_reason[1]
         assert node.info("cluster")["cluster_plan_blocked"] == "1"
     assert b"cluster_state:fail" in primary.call("CLUSTER", "INFO")
     assert max(members, key=log_position).call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
-    assert cluster.until(lambda: not any(node.not_ready_reason for node in cluster.nodes), 20)
+    assert cluster.run_until(lambda: not any(node.not_ready_reason for node in cluster.nodes), 20)
     assert cluster.missing_keys(keys) == []
 
 
@@ -52,11 +52,13 @@ def test_blocked_plan_advises_restarting_missing_members_before_takeover(
     replicas = primary.replicas
     for node in replicas:
         node.kill()
-    assert cluster.until(lambda: primary.plan[0] == "blocked", 8)
-    assert "restart the missing nodes" in primary.plan[1]
+    assert cluster.run_until(lambda: primary.plan_state_and_reason[0] == "blocked", 8)
+    assert "restart the missing nodes" in primary.plan_state_and_reason[1]
     for node in replicas:
         node.start()
-    assert not cluster.until(lambda: "without a majority" in primary.plan[1], 3)
+    assert not cluster.run_until(
+        lambda: "without a majority" in primary.plan_state_and_reason[1], 3
+    )
     assert cluster.run_until_healthy(10)
 
 
@@ -77,5 +79,5 @@ def test_durable_member_sets_aside_acknowledged_writes_lost_by_takeover(
     assert stale.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
     cluster.write_keys(1, "new")
     primary.start()
-    assert cluster.until(lambda: primary.is_serving and "new:0" in primary.string_values(), 10)
+    assert cluster.run_until(lambda: primary.is_serving and "new:0" in primary.string_values(), 10)
     assert restorable_keys(primary, tmp_path) >= set(keys)

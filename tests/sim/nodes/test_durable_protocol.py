@@ -36,7 +36,7 @@ def pair_with_witness(
     options = {"cluster_durable": "yes", "cluster_node_timeout": 1000, **options}
     cluster = simulate.classic(1, 0, **options)
     primary, witness, replica = cluster.nodes
-    assert cluster.until(lambda: has_witness(primary), 10)
+    assert cluster.run_until(lambda: has_witness(primary), 10)
     assert cluster.call("SET", KEY, "old") == b"OK"
     return cluster, primary, replica, witness
 
@@ -49,7 +49,7 @@ def has_witness(primary: Node) -> bool:
 
 
 def has_lease(node: Node) -> bool:
-    with node.inspecting():
+    with node.in_process_context():
         return node.shard.has_lease()
 
 
@@ -61,7 +61,9 @@ def partition_pair(cluster: Cluster, one: Node, other: Node) -> None:
 def record_events(cluster: Cluster, node: Node) -> list[ProtocolEvent]:
     """Return a list that collects a node's events from now on."""
     events: list[ProtocolEvent] = []
-    cluster.observers.append(lambda each, event: events.append(event) if each is node else None)
+    cluster.event_observers.append(
+        lambda each, event: events.append(event) if each is node else None
+    )
     return events
 
 
@@ -124,8 +126,8 @@ def test_durable_primary_does_not_serve_first_read_after_lease_expires(
     assert primary.call("GET", KEY) == b"old"
     state = primary.shard.driver.member.state.primary_state
     assert state is not None
-    with primary.inspecting():
-        remaining_ms = state.lease_expires_at - primary.shard.now()
+    with primary.in_process_context():
+        remaining_ms = state.lease_expires_at - primary.shard.now_ms()
     cluster.run(remaining_ms / 1000 + 0.01)
     assert primary.is_primary
     assert isinstance(primary.call("GET", KEY), Exception)
@@ -143,7 +145,7 @@ def test_durable_member_does_not_ack_old_primarys_write_after_voting(
             cluster.hold_packets(candidate, node, 2, is_bus=True)
             events[node].clear()
 
-    cluster.observers.append(hide_the_winner)
+    cluster.event_observers.append(hide_the_winner)
     for replica in replicas:
         cluster.hold_packets(primary, replica, 1.6, is_bus=False)
     cluster.spawn(cluster.new_client().call_node(primary.ip, "SET", KEY, "late"))
@@ -161,12 +163,12 @@ def test_longer_log_from_earlier_term_does_not_win_election(
     cluster.isolate(former)
     assert isinstance(former.call("SET", KEY, "uncommitted" * 500), Exception)
     successor = wait_for_election_winner(cluster, replicas)
-    assert cluster.until(lambda: successor.call("SET", KEY, "new") == b"OK", 5)
+    assert cluster.run_until(lambda: successor.call("SET", KEY, "new") == b"OK", 5)
     (survivor,) = set(replicas) - {successor}
     successor.kill()
     cluster.heal()
     assert wait_for_election_winner(cluster, [former, survivor]) is survivor
-    assert cluster.until(lambda: survivor.call("GET", KEY) == b"new", 5)
+    assert cluster.run_until(lambda: survivor.call("GET", KEY) == b"new", 5)
 
 
 def test_durable_primary_steps_down_when_no_replica_messages_arrive(
@@ -176,7 +178,7 @@ def test_durable_primary_steps_down_when_no_replica_messages_arrive(
     cluster, primary, replicas = three_member_shard(simulate)
     for replica in replicas:
         cluster.hold_packets(replica, primary, 10, is_bus=True)
-    assert cluster.until(lambda: not primary.is_primary, 1.3)
+    assert cluster.run_until(lambda: not primary.is_primary, 1.3)
     wait_for_election_winner(cluster, replicas)
 
 
@@ -196,7 +198,7 @@ def test_new_primary_commits_nothing_until_replica_acknowledges_its_term(
             commits.append(event)
 
     primary.kill()
-    cluster.observers.append(isolate_the_winner)
+    cluster.event_observers.append(isolate_the_winner)
     wait_for_election_winner(cluster, replicas)
     cluster.run(0.5)
     assert commits == []
@@ -223,10 +225,10 @@ def test_durable_primary_keeps_role_during_full_sync_of_its_only_replica(
     keys, primary = cluster.write_keys(20), cluster.owner(KEY)
     (replica,) = primary.replicas
     replica.kill()
-    replica.move_aof()
+    replica.rename_aof_directory()
     replica.start()
     assert cluster.run_until_logged("Loading DB in memory", 5)
-    assert cluster.until(lambda: not replica.not_ready_reason or not primary.is_primary, 10)
+    assert cluster.run_until(lambda: not replica.not_ready_reason or not primary.is_primary, 10)
     assert primary.is_primary
     assert sorted(replica.string_values()) == sorted(keys)
 
@@ -241,7 +243,7 @@ def test_slots_are_not_offered_to_target_before_their_release_is_committed(
     cluster.run(0.3)
     assert not source.shard.served_slots >> slot & 1
     assert not any(is_message_sent_event(event, HandoverOffer) for event in events)
-    assert cluster.until(lambda: target.call("GET", KEY) == b"old", 5)
+    assert cluster.run_until(lambda: target.call("GET", KEY) == b"old", 5)
 
 
 # --- the witness ----------------------------------------------------------------------------------
@@ -255,10 +257,10 @@ def test_witness_does_not_elect_partly_caught_up_replica(
     assert primary.call("SET", KEY, "delayed") == b"OK"
     cluster.hold_packets(primary, replica, 10, is_bus=False)
     assert primary.call("SET", KEY, "missed") == b"OK"
-    assert cluster.until(lambda: replica.string_values() == {KEY: b"delayed"}, 1)
+    assert cluster.run_until(lambda: replica.string_values() == {KEY: b"delayed"}, 1)
     cluster.run(0.2)
     primary.power_off()
-    assert not cluster.until(lambda: replica.is_primary, 2)
+    assert not cluster.run_until(lambda: replica.is_primary, 2)
 
 
 def test_witness_ignores_delayed_update_from_earlier_term(
@@ -272,12 +274,12 @@ def test_witness_ignores_delayed_update_from_earlier_term(
         wait_for_election_winner(cluster, [node])
         cluster.run(0.4)
     replica.terminate()
-    assert cluster.until(lambda: not replica.is_up, 1)
+    assert cluster.run_until(lambda: not replica.is_up, 1)
     assert primary.call("SET", KEY, "missed") == b"OK"
     cluster.run(2)
     primary.kill()
     replica.start()
-    assert not cluster.until(lambda: replica.is_primary, 8)
+    assert not cluster.run_until(lambda: replica.is_primary, 8)
 
 
 def test_reappointed_witness_does_not_elect_removed_member(
@@ -288,13 +290,13 @@ def test_reappointed_witness_does_not_elect_removed_member(
     cluster.hold_packets(primary, removed, 60, is_bus=False)
     assert primary.call("SET", KEY, "new") == b"OK"
     assert removed.call("CONFIG", "SET", "cluster-replica-no-failover", "yes") == b"OK"
-    assert cluster.until(lambda: durable_info_field(primary, "members") == 1, 5)
+    assert cluster.run_until(lambda: durable_info_field(primary, "members") == 1, 5)
     successor = cluster.add_node()
     assert primary.call("CLUSTER", "MEET", successor.ip, PORT) == b"OK"
     cluster.replicate(successor, primary)
-    assert cluster.until(lambda: has_witness(primary), 10)
+    assert cluster.run_until(lambda: has_witness(primary), 10)
     partition_pair(cluster, primary, removed)
-    assert not cluster.until(lambda: removed.is_primary, 2.5)
+    assert not cluster.run_until(lambda: removed.is_primary, 2.5)
 
 
 def test_durable_primary_committing_without_replica_survives_power_failure(
@@ -320,7 +322,7 @@ def test_graceful_replica_restart_does_not_delay_durable_writes(
     cluster.write_keys(10, "{b}")
     replica.terminate()
     assert slowest_write_s(cluster, primary, lambda: not replica.is_up) < 0.1
-    replica.move_aof()
+    replica.rename_aof_directory()
     replica.start()
     assert slowest_write_s(cluster, primary, lambda: not replica.not_ready_reason) < 0.1
 
@@ -331,7 +333,7 @@ def test_primary_does_not_commit_alone_if_witness_missed_replica_shutdown(
     cluster, primary, replica, witness = pair_with_witness(simulate)
     partition_pair(cluster, primary, witness)
     replica.terminate()
-    assert cluster.until(lambda: primary.shard.driver.member.has_stopping_member, 1)
+    assert cluster.run_until(lambda: primary.shard.driver.member.has_stopping_member, 1)
     cluster.isolate(replica)
     assert isinstance(primary.call("SET", KEY, "new"), Exception)
 
@@ -345,6 +347,6 @@ def test_stopping_primary_hands_over_to_replica_that_is_not_stopping(
     # The replica keeps acknowledging writes while it waits for permission to stop.
     cluster.hold_packets(primary, stopping, 2, is_bus=True)
     stopping.terminate()
-    assert cluster.until(lambda: primary.shard.driver.member.has_stopping_member, 0.3)
+    assert cluster.run_until(lambda: primary.shard.driver.member.has_stopping_member, 0.3)
     primary.terminate()
-    assert cluster.until(lambda: replicas[0].is_primary, 0.4)
+    assert cluster.run_until(lambda: replicas[0].is_primary, 0.4)

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from clustrio.node.migration.coordinator import SlotMigration
+from clustrio.node.migration.coordinator import SlotMigrationCoordinator
 from clustrio.node.migration.jobs import JobState, SlotMigrationJob
 from clustrio.node.protocol_events import MigrationStepped, ProtocolEvent
 from clustrio.slots.hashing import key_slot
@@ -17,11 +17,11 @@ def migrate(source: Node, target: Node, tag: str) -> SlotMigrationJob:
     slot = key_slot(tag.encode())
     command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.node_id
     assert source.call(*command) == b"OK"
-    return source.machine.parts[SlotMigration].log.jobs[0]
+    return source.machine.parts[SlotMigrationCoordinator].job_log.jobs[0]
 
 
 def hash_tag_owned_by(node: Node) -> str:
-    return next(filter(node.owns, map(str, range(100))))
+    return next(filter(node.owns_key, map(str, range(100))))
 
 
 def others(cluster: Cluster, *nodes: Node) -> list[Node]:
@@ -36,14 +36,14 @@ def test_slot_handover_in_minority_partition_does_not_undo_majority_writes(
     # If two nodes have the same epoch, the one with the lower ID prevails.
     target, *majority = sorted(others, key=lambda node: node.node_id)
     slot, keys = key_slot(b"f"), cluster.write_keys(3, "{f}")
-    assert source.owns("f")
+    assert source.owns_key("f")
     cluster.run(0.5)
 
     cluster.cut([source, target], [*majority, replica])
     cluster.cut([*majority, replica], [source, target])
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.node_id)
-    assert cluster.until(lambda: replica.call("SET", "{f}new", "{f}new") == b"OK", 30)
-    has_taken_slot = target.owns("f")
+    assert cluster.run_until(lambda: replica.call("SET", "{f}new", "{f}new") == b"OK", 30)
+    has_taken_slot = target.owns_key("f")
     cluster.heal()
     cluster.run(10)
     assert cluster.missing_keys([*keys, "{f}new"]) == []
@@ -66,15 +66,15 @@ def test_scale_out_keeps_majority_writes_if_migrating_nodes_are_isolated(
             minority.extend((node, *filter(None, [cluster.node_with_id(event.target_id)])))
             cluster.isolate(*minority)
 
-    cluster.observers.append(cut_off)
+    cluster.event_observers.append(cut_off)
     assert cluster.nodes[0].call("CLUSTER", "SHAPE", 3, 1) == b"OK"
-    assert cluster.until(lambda: minority, 30)
+    assert cluster.run_until(lambda: minority, 30)
     source, target = minority
     (replica,) = source.replicas
-    assert cluster.until(lambda: replica.is_primary and not replica.not_ready_reason, 30)
+    assert cluster.run_until(lambda: replica.is_primary and not replica.not_ready_reason, 30)
     written = [key for key in keys if replica.call("SET", f"{{{key}}}", f"{{{key}}}") == b"OK"]
     assert written
-    has_taken_slots = bool(target.gossip.myself.slot_mask)
+    has_taken_slots = bool(target.gossip_state.myself.slot_mask)
     cluster.heal()
     assert cluster.run_until_healthy()
     assert cluster.missing_keys([*keys, *(f"{{{key}}}" for key in written)]) == []
@@ -94,17 +94,17 @@ def test_minority_partition_stays_down_after_setslot_adds_voter(
     source = cluster.owner("b")
     (replica,) = source.replicas
     (spare,) = [
-        node for node in cluster.nodes if node.is_primary and not node.gossip.myself.slot_mask
+        node for node in cluster.nodes if node.is_primary and not node.gossip_state.myself.slot_mask
     ]
     cluster.run(1)
     cluster.isolate(source, spare)
-    assert cluster.until(lambda: replica.is_primary and not source.gossip.is_ok, 10)
-    slot = source.gossip.myself.slot_mask.bit_length() - 1
+    assert cluster.run_until(lambda: replica.is_primary and not source.gossip_state.is_ok, 10)
+    slot = source.gossip_state.myself.slot_mask.bit_length() - 1
     assert spare.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id) == b"OK"
     assert spare.call("CLUSTER", "SETSLOT", slot, "NODE", spare.node_id) == b"OK"
     # The source and the spare are now two of the three slot owners that they have heard of.
-    assert cluster.until(lambda: len(source.gossip.voters) == 3, 1)
-    assert not cluster.until(lambda: source.call("SET", "b", "minority") == b"OK", 4)
+    assert cluster.run_until(lambda: len(source.gossip_state.voters) == 3, 1)
+    assert not cluster.run_until(lambda: source.call("SET", "b", "minority") == b"OK", 4)
     assert replica.call("SET", "b", "majority") == b"OK"
 
 
@@ -119,13 +119,13 @@ def test_replaced_primary_does_not_regain_its_slots_by_importing_another(
     cluster.cut([other, replica], [target])
     for sender, receiver in (source, target), (target, source):
         cluster.hold_packets(sender, receiver, 15, is_bus=True)
-    assert cluster.until(lambda: replica.call("SET", "{b}new", "{b}new") == b"OK", 5)
+    assert cluster.run_until(lambda: replica.call("SET", "{b}new", "{b}new") == b"OK", 5)
     tag = hash_tag_owned_by(source)
     keys += cluster.write_keys(10, f"{{{tag}}}")
     job = migrate(source, target, tag)
-    assert cluster.until(lambda: job.has_ended, 9)
+    assert cluster.run_until(lambda: job.has_ended, 9)
     cluster.heal()
-    assert cluster.until(lambda: target.primary or replica.primary, 20)
+    assert cluster.run_until(lambda: target.primary or replica.primary, 20)
     assert cluster.missing_keys([*keys, "{b}new"]) == []
     assert job.message.endswith("The node is not serving (awaiting a majority), try again")
 
@@ -141,11 +141,11 @@ def test_restarted_primary_exports_no_slots_before_checking_replica_data(
         cluster = simulate(shards=2, replicas=1, **options)
     keys = cluster.write_keys(3, "{b}")
     source = cluster.owner("b")
-    target = next(node for node in others(cluster, source) if node.gossip.myself.slot_mask)
+    target = next(node for node in others(cluster, source) if node.gossip_state.myself.slot_mask)
     cluster.run(3)
     cluster.hold_packets(source.replicas[0], source, 1, is_bus=True)
     source.restart()
-    assert cluster.until(lambda: source.is_loaded, 1)
+    assert cluster.run_until(lambda: source.is_loaded, 1)
     cluster.client = cluster.new_client()
     job = migrate(source, target, "b")
     cluster.run(5)
@@ -161,10 +161,10 @@ def test_slot_export_waits_until_restarted_source_and_target_are_serving(
     keys = cluster.write_keys(3, "{b}")
     for node in cluster.nodes:
         node.restart()
-    assert cluster.until(lambda: all(node.is_loaded for node in cluster.nodes), 1)
+    assert cluster.run_until(lambda: all(node.is_loaded for node in cluster.nodes), 1)
     cluster.client = cluster.new_client()
     migrate(source, target, "b")
-    assert cluster.until(lambda: target.owns("b"), 7)
+    assert cluster.run_until(lambda: target.owns_key("b"), 7)
     assert cluster.missing_keys(keys) == []
 
 
@@ -179,13 +179,13 @@ def test_isolated_source_rejects_writes_to_slot_with_unconfirmed_handover(
         if isinstance(event, MigrationStepped) and event.state == "failover-granted":
             cluster.cut([target, other], [source])
 
-    cluster.observers.append(cut_off)
+    cluster.event_observers.append(cut_off)
     job = migrate(source, target, "b")
     cluster.run(6)
     assert target.call("SET", "{b}new", "{b}new") == b"OK"
     assert source.call("SET", "{b}stale", "value") != b"OK"
     cluster.heal()
-    assert cluster.until(lambda: job.has_ended, 60)
+    assert cluster.run_until(lambda: job.has_ended, 60)
     cluster.run(1)
     assert cluster.missing_keys([*keys, "{b}new"]) == []
 
@@ -201,6 +201,6 @@ def test_cluster_give_up_decides_if_slot_handover_requires_targets_replica(
     keys = cluster.write_keys(3, "{b}")
     cluster.hold_packets(target, replica, 8, is_bus=False)
     job = migrate(source, target, "b")
-    assert cluster.until(lambda: job.has_ended, 7)
+    assert cluster.run_until(lambda: job.has_ended, 7)
     assert job.state is result
     assert cluster.missing_keys(keys) == []

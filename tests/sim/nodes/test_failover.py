@@ -12,7 +12,7 @@ def test_cluster_survives_power_failure_and_lost_disk(simulate: SimulatedCluster
     (replica,) = old.replicas
     cluster.run(1)
     old.power_off()
-    assert cluster.until(lambda: replica.is_primary, 3)
+    assert cluster.run_until(lambda: replica.is_primary, 3)
     old.start()
     assert cluster.run_until_logged("DB loaded from append only file")
     assert cluster.run_until_healthy()

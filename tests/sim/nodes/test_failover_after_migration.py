@@ -45,7 +45,7 @@ def delay_targets_slot_claim(
                 cluster.hold_packets(source, peer, seconds, is_bus=True)
             then()
 
-    cluster.observers.append(hold)
+    cluster.event_observers.append(hold)
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
@@ -56,14 +56,14 @@ def test_sources_replica_promoted_after_handover_does_not_claim_moved_slot(
     source, _, target, replica = cluster.nodes
     delay_targets_slot_claim(cluster, 2.5)
     migrate(source, target)
-    assert cluster.until(lambda: not replica.string_values(), 1)
+    assert cluster.run_until(lambda: not replica.string_values(), 1)
     if restarts:
         replica.power_off()
         replica.start()
         cluster.client = cluster.new_client()
         cluster.run(0.3)
     assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
-    assert not replica.owns(keys[0])
+    assert not replica.owns_key(keys[0])
     cluster.run(6)
     assert cluster.missing_keys(keys) == []
 
@@ -80,12 +80,12 @@ def test_power_failure_while_source_shard_records_handover_loses_no_keys(
         cluster, 2.5, lambda: victim.crash_at_disk_operation(operation, loses_power=True)
     )
     migrate(source, target)
-    assert cluster.until(lambda: not victim.is_up, 1)
+    assert cluster.run_until(lambda: not victim.is_up, 1)
     victim.start()
     cluster.client = cluster.new_client()
     cluster.run(0.3)
     for node in source, replica:
-        owner = node.gossip.owner_of(SLOT)
+        owner = node.gossip_state.owner_of(SLOT)
         assert owner is not None
         assert owner.node_id == target.node_id or sorted(node.string_values()) == keys
     assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
@@ -101,10 +101,10 @@ def test_replica_that_missed_handover_gets_new_slot_owner_from_full_sync(
     replica.kill()
     delay_targets_slot_claim(cluster, 2.5)
     migrate(source, target)
-    assert cluster.until(lambda: not source.string_values(), 1)
+    assert cluster.run_until(lambda: not source.string_values(), 1)
     assert source.call("SET", "f", "x" * 100_000) == b"OK"
     replica.start()
-    assert cluster.until(lambda: list(replica.string_values()) == ["f"], 1.5)
+    assert cluster.run_until(lambda: list(replica.string_values()) == ["f"], 1.5)
     cluster.run(0.1)
     cluster.client = cluster.new_client()
     assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
@@ -132,13 +132,13 @@ def test_manual_failover_during_slot_handover_loses_no_writes(
             )
 
     command = "CLUSTER", "FAILOVER"
-    cluster.observers.append(fail_over)
+    cluster.event_observers.append(fail_over)
     migrate(source, target)
-    assert cluster.until(lambda: target.owns(keys[0]) or replica.is_primary, 5)
+    assert cluster.run_until(lambda: target.owns_key(keys[0]) or replica.is_primary, 5)
     if target.call("SET", "{b}new", "{b}new") == b"OK":
         keys.append("{b}new")
-    assert cluster.until(lambda: replica.is_primary, 5)
-    assert not (replica.owns(keys[0]) and target.owns(keys[0]))
+    assert cluster.run_until(lambda: replica.is_primary, 5)
+    assert not (replica.owns_key(keys[0]) and target.owns_key(keys[0]))
     cluster.run(4)
     assert cluster.missing_keys(keys) == []
 
@@ -156,7 +156,7 @@ def test_restarted_replica_continues_key_by_key_migration_when_promoted(
     assert source.call("MIGRATE", target.ip, 6379, keys[0], 0, 1000) == b"OK"
     (replica,) = (source if role == "source" else target).replicas
     replica.terminate()
-    assert cluster.until(lambda: not replica.is_up)
+    assert cluster.run_until(lambda: not replica.is_up)
     replica.start()
     assert cluster.run_until_logged("Successful partial resynchronization", 5)
     cluster.run(0.2)
@@ -176,7 +176,7 @@ def test_power_failure_of_target_after_slot_handover_loses_no_keys(
     cluster.run(2)
     assert target.call("SET", "a", "a") == b"OK"
     migrate(source, target)
-    assert cluster.until(lambda: not source.string_values(), 1)
+    assert cluster.run_until(lambda: not source.string_values(), 1)
     target.power_off()
     target.start()
     cluster.client = cluster.new_client()
@@ -194,9 +194,9 @@ def test_slot_handover_waits_for_targets_reconnecting_replica(
     cluster.hold_packets(replica, target, 2, is_bus=False)
     cluster.reset_connections(target, replica)
     migrate(source, target)
-    assert cluster.until(lambda: target.owns("b"), 7)
+    assert cluster.run_until(lambda: target.owns_key("b"), 7)
     target.kill()
-    assert cluster.until(lambda: replica.is_primary, 10)
+    assert cluster.run_until(lambda: replica.is_primary, 10)
     assert cluster.missing_keys(keys) == []
 
 
@@ -208,7 +208,7 @@ def test_new_shard_gets_no_keys_before_its_replica_has_synced(
     keys = cluster.write_keys(20)
     cluster.hold_packets(replica, target, 3, is_bus=False)
     assert target.call("CLUSTER", "SHAPE", 2, 1) == b"OK"
-    assert cluster.until(lambda: target.gossip.myself.slot_mask, 30)
+    assert cluster.run_until(lambda: target.gossip_state.myself.slot_mask, 30)
     assert replica.primary is target
     target.swap_disk()
     assert cluster.run_until_healthy()
@@ -220,7 +220,7 @@ def test_replica_unaware_of_primarys_first_imported_slot_still_takes_over(
 ) -> None:
     cluster = simulate.classic(0, 0, 0, repl_diskless_sync_delay=0, cluster_node_timeout=2000)
     source, target, replica = cluster.nodes[0], cluster.add_node(), cluster.add_node()
-    assert cluster.until(lambda: target.is_loaded and replica.is_loaded)
+    assert cluster.run_until(lambda: target.is_loaded and replica.is_loaded)
     for node in target, replica:
         assert node.call("CLUSTER", "MEET", source.ip, 6379) == b"OK"
     cluster.replicate(replica, target)
@@ -231,11 +231,11 @@ def test_replica_unaware_of_primarys_first_imported_slot_still_takes_over(
         if isinstance(event, MigrationStepped) and event.state == "failover-granted":
             cluster.cut([target], [replica])
 
-    cluster.observers.append(cut_off)
+    cluster.event_observers.append(cut_off)
     migrate(source, target)
-    assert cluster.until(lambda: target.owns("b"), 7)
+    assert cluster.run_until(lambda: target.owns_key("b"), 7)
     target.power_off()
-    assert cluster.until(lambda: replica.owns("b"), 10)
+    assert cluster.run_until(lambda: replica.owns_key("b"), 10)
     assert cluster.missing_keys(keys) == []
 
 
@@ -247,11 +247,11 @@ def test_promoted_replica_does_not_claim_slot_migrated_to_unknown_node(
     keys = cluster.write_keys(3, "{b}")
     replica.kill()
     target = cluster.add_node()
-    assert cluster.until(lambda: target.is_loaded)
+    assert cluster.run_until(lambda: target.is_loaded)
     assert target.call("CLUSTER", "MEET", source.ip, 6379) == b"OK"
     cluster.run(3)
     migrate(source, target)
-    assert cluster.until(lambda: target.owns("b"), 7)
+    assert cluster.run_until(lambda: target.owns_key("b"), 7)
     cluster.run(0.5)
     source.call("CLUSTER", "BUMPEPOCH")
     cluster.run(2)
@@ -261,7 +261,7 @@ def test_promoted_replica_does_not_claim_slot_migrated_to_unknown_node(
     replica.start()
     cluster.run(4)
     source.kill()
-    assert cluster.until(lambda: replica.is_primary, 10)
+    assert cluster.run_until(lambda: replica.is_primary, 10)
     target.start()
     cluster.client = cluster.new_client()
     cluster.run(4)
@@ -281,7 +281,7 @@ def test_replaced_primary_that_keeps_imported_slot_becomes_separate_shard(
                 cluster.hold_packets(target, peer, 3.5, is_bus=True)
             cluster.hold_packets(target, source, 3.5, is_bus=False)
 
-    cluster.observers.append(hide_target)
+    cluster.event_observers.append(hide_target)
     slot = key_slot(b"c")
     command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.node_id
     assert source.call(*command) == b"OK"
@@ -295,7 +295,7 @@ def test_replaced_primary_that_keeps_imported_slot_becomes_separate_shard(
 
     # A copy of the imported slot must not be mistaken for a newer copy of the successor's slots.
     cluster.replicate(mover, target)
-    assert cluster.until(lambda: mover.digest() == target.digest(), 5)
+    assert cluster.run_until(lambda: mover.digest() == target.digest(), 5)
     cluster.hold_packets(successor, mover, 3, is_bus=False)
     cluster.replicate(mover, successor)
     cluster.run(0.5)
@@ -328,10 +328,10 @@ def test_manual_failover_with_open_slot_keeps_all_nodes_in_shard(
     )
     _, source, *_, successor, sibling = cluster.nodes
     assert successor.call("CLUSTER", "FAILOVER") == b"OK"
-    assert cluster.until(lambda: source.primary is sibling.primary is successor, 2)
+    assert cluster.run_until(lambda: source.primary is sibling.primary is successor, 2)
     cluster.run(0.3)
     successor.kill()
-    assert cluster.until(lambda: source.is_primary or sibling.is_primary, 5)
+    assert cluster.run_until(lambda: source.is_primary or sibling.is_primary, 5)
     cluster.run(1)
     assert cluster.missing_keys(keys) == []
 

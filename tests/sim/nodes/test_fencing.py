@@ -26,12 +26,12 @@ def test_primary_behind_rejecting_firewall_loses_at_most_550_ms_of_writes(
     cut_at = cluster.now
     cluster.cut(cluster.nodes, [primary], "reject")
     cluster.run(4)
-    assert len([node for node in cluster.nodes if node.owns("log")]) == 2
+    assert len([node for node in cluster.nodes if node.owns_key("log")]) == 2
     # A write that is still waiting when the firewall is removed must not be acknowledged either.
     waiting = cluster.spawn(cluster.new_client(30).call_node(primary.ip, "APPEND", "log", "late,"))
     cluster.run(0.1)
     cluster.heal()
-    assert cluster.until(lambda: waiting.is_done, 20)
+    assert cluster.run_until(lambda: waiting.is_done, 20)
     assert cluster.run_until_healthy()
     assert all(write.ended_s < cut_at + 0.55 for write in workload.lost_writes())
     assert str(waiting.result).startswith("MOVED")
@@ -45,7 +45,7 @@ def test_fencing_does_not_delay_failover_of_crashed_primary(
     primary = cluster.owner("log")
     (replica,) = primary.replicas
     primary.kill()
-    assert cluster.until(lambda: replica.is_primary, 0.3)
+    assert cluster.run_until(lambda: replica.is_primary, 0.3)
 
 
 def test_silently_partitioned_primary_stops_writes_before_election(
@@ -64,11 +64,13 @@ def test_silently_partitioned_primary_stops_writes_before_election(
         elected_at = cluster.now
         cluster.run(1)
         workload.stop()
-        last_at = max(w.ended_s for w in workload.acknowledged_writes if w.node == primary.name)
+        last_at = max(
+            w.ended_s for w in workload.acknowledged_writes if w.node_name == primary.name
+        )
         print(f"last write {last_at - cut_at:.3f} s, election {elected_at - cut_at:.3f} s")
         assert cut_at + 1 < last_at < elected_at - 0.1
         cluster.heal()
-        assert cluster.until(lambda: primary.primary is replica)  # noqa: B023
+        assert cluster.run_until(lambda: primary.primary is replica)  # noqa: B023
         assert cluster.run_until_healthy()
 
 
@@ -81,11 +83,11 @@ def test_short_partition_delays_writes_without_errors_or_losses(
     cluster.isolate(primary)
     cluster.run(0.7)
     waiting = cluster.spawn(cluster.new_client(30).call_node(primary.ip, "SET", "{log}", "1"))
-    assert not cluster.until(lambda: waiting.is_done, 0.5)
+    assert not cluster.run_until(lambda: waiting.is_done, 0.5)
     assert primary.call("STRLEN", "log") > 0
     assert "may have been replaced" in str(primary.not_ready_reason)
     cluster.heal()
-    assert cluster.until(lambda: waiting.is_done, 3)
+    assert cluster.run_until(lambda: waiting.is_done, 3)
     assert waiting.result == b"OK"
     assert workload.lost_writes() == []
 
@@ -118,11 +120,13 @@ def test_old_failure_reports_about_a_replica_do_not_release_held_writes(
     cluster.run(SETTLE_S)
     # One voter reports the replica as failing, which isn't a majority yet.
     cluster.cut([voter], [replica])
-    assert cluster.until(lambda: primary.gossip.reports, 10)
+    assert cluster.run_until(lambda: primary.gossip_state.failure_reports, 10)
     cluster.cut([replica], [primary])
     cluster.run(0.5)
     cluster.cut(cluster.nodes, [primary])
     assert cluster.run_until_logged("Holding back writes", 5)
-    is_released = cluster.until(lambda: primary.gossip.availability.phase is Phase.SERVING, 5)
-    assert primary.gossip.nodes[replica.node_id].is_failed
+    is_released = cluster.run_until(
+        lambda: primary.gossip_state.availability.phase is Phase.SERVING, 5
+    )
+    assert primary.gossip_state.nodes[replica.node_id].is_failed
     assert not is_released

@@ -26,9 +26,9 @@ def test_replica_takes_over_from_primary_with_full_disk(
     workload = Workload(cluster, ["log"])
     cluster.run(1)
     primary.disk.is_full = True
-    assert cluster.until(lambda: "cannot save" in str(primary.not_ready_reason), 1)
-    assert cluster.until(lambda: not primary.owns("log"), 5)
-    assert cluster.until(lambda: cluster.call("SET", "{log}", "1") == b"OK", 5)
+    assert cluster.run_until(lambda: "cannot save" in str(primary.not_ready_reason), 1)
+    assert cluster.run_until(lambda: not primary.owns_key("log"), 5)
+    assert cluster.run_until(lambda: cluster.call("SET", "{log}", "1") == b"OK", 5)
     assert not cluster.is_settled_and_healthy()
     assert workload.lost_writes() == []
     primary.disk.is_full = False
@@ -49,7 +49,7 @@ def test_reads_continue_if_primary_and_replica_disks_are_full(
     cluster.run(5)
     assert all(node.is_up for node in cluster.nodes)
     assert cluster.missing_keys(keys) == []
-    assert {node.plan[0] for node in cluster.nodes} == {"blocked"}
-    assert "no healthy replica can take over" in primary.plan[1]
+    assert {node.plan_state_and_reason[0] for node in cluster.nodes} == {"blocked"}
+    assert "no healthy replica can take over" in primary.plan_state_and_reason[1]
     primary.disk.is_full = replica.disk.is_full = False
     assert cluster.run_until_healthy()

@@ -25,10 +25,10 @@ def interrupt_handover(cluster: Cluster, fault: Callable[[], None]) -> None:
             if event.state == "failover-granted":
                 fault()
 
-    cluster.observers.append(observe)
+    cluster.event_observers.append(observe)
     command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.node_id
     assert source.call(*command) == b"OK"
-    assert cluster.until(lambda: {"failed", "success"} & set(states), 30)
+    assert cluster.run_until(lambda: {"failed", "success"} & set(states), 30)
     assert cluster.log_lines_containing("lost the target during the handover")
 
 
@@ -51,9 +51,9 @@ def test_writes_after_unconfirmed_handover_survive_targets_late_slot_claim(
     source, other, target = cluster.nodes
     keys = cluster.write_keys(3, "{b}")
     interrupt_handover(cluster, lambda: cluster.cut([target], [source, other]))
-    assert source.owns("b")
-    assert target.owns("b")
+    assert source.owns_key("b")
+    assert target.owns_key("b")
     assert source.call("SET", "{b}new", "{b}new") == b"OK"
     cluster.heal()
-    assert cluster.until(lambda: source.owns("b") != target.owns("b"), 60)
+    assert cluster.run_until(lambda: source.owns_key("b") != target.owns_key("b"), 60)
     assert cluster.missing_keys([*keys, "{b}new"]) == []

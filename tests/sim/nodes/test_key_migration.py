@@ -34,12 +34,12 @@ def test_planned_failover_waits_for_running_migrate_command(
     source, target, _, replica = cluster.nodes
     cluster.hold_packets(target, source, 0.5, is_bus=False)
     task = cluster.spawn(cluster.new_client().call_node(source.ip, *migrate_command(target, KEY)))
-    assert cluster.until(lambda: KEY in target.string_values(), 0.2)
+    assert cluster.run_until(lambda: KEY in target.string_values(), 0.2)
     if method == "failover":
         assert replica.call("CLUSTER", "FAILOVER") == b"OK"
     else:
         cluster.spawn(cluster.new_client().call_node(source.ip, "SHUTDOWN", "FAILOVER"))
-    assert cluster.until(lambda: replica.is_primary and task.is_done, 3)
+    assert cluster.run_until(lambda: replica.is_primary and task.is_done, 3)
     # A second copy on the source would hide the writes that clients send to the target.
     assert KEY not in replica.string_values()
     assert task.result == b"OK"
@@ -71,7 +71,7 @@ def test_asking_flag_is_cleared_after_transaction_on_owned_slot(
 ) -> None:
     cluster = cluster_with_open_slot(simulate)
     source, target, *_ = cluster.nodes
-    own = next(key for key in "acd" if target.owns(key))
+    own = next(key for key in "acd" if target.owns_key(key))
     assert [target.call(*each) for each in (["ASKING"], ["MULTI"])] == [b"OK", b"OK"]
     assert target.call("SET", own, 1) == b"QUEUED"
     assert target.call("EXEC") == [b"OK"]
@@ -102,5 +102,5 @@ def test_slot_stays_in_migrating_state_after_power_failure(
     assert source.call(*migrate_command(target, KEY)) == b"OK"
     source.power_off()
     source.start()
-    assert cluster.until(lambda: source.is_loaded)
-    assert source.gossip.migrating_to == {SLOT: target.node_id}
+    assert cluster.run_until(lambda: source.is_loaded)
+    assert source.gossip_state.migrating_to == {SLOT: target.node_id}

@@ -62,14 +62,14 @@ def test_replica_swap_between_zones_never_leaves_shard_with_single_copy(
     cluster = simulate(spares=spares, cluster_node_timeout=TIMEOUT_MS)
     primary, replica, _ = fill_and_pick_shard(cluster)
     keys = [set(node.string_values()) for node in cluster.nodes if node.replicas]
-    replica.restart(availability_zone=primary.options["availability_zone"])
+    replica.restart(availability_zone=primary.directives["availability_zone"])
 
     def has_single_copy() -> bool:
         held = [set(node.string_values()) for node in cluster.nodes if node.is_serving]
         return any(sum(each <= other for other in held) < 2 for each in keys)
 
     assert cluster.run_until_logged("Finished with success")
-    assert not cluster.until(has_single_copy, 10)
+    assert not cluster.run_until(has_single_copy, 10)
     assert cluster.run_until_healthy()
     assert bool(cluster.log_lines_containing("across zones or hosts")) == bool(spares)
     assert ("add a spare node" in cluster_plan_text(primary)) == (not spares)
@@ -96,7 +96,7 @@ def test_data_on_reattached_disks_is_set_aside_after_shard_was_recreated(
         assert all(path in cluster_plan_text(each) for each in cluster.nodes)
     assert cluster.missing_keys(new) == []
     replica.disk.unlink(path)
-    assert cluster.until(lambda: path not in cluster_plan_text(primary), 5)
+    assert cluster.run_until(lambda: path not in cluster_plan_text(primary), 5)
 
 
 @pytest.mark.usefixtures("short_ban")
@@ -107,7 +107,9 @@ def test_full_sync_is_postponed_until_old_keys_can_be_set_aside(
     primary, replica, keys = fill_and_pick_shard(cluster)
     disk, _ = lose_disks(cluster, primary, replica)
     assert cluster.run_until_healthy()
-    disk.link("set-aside", disk.find("nodes.conf"))  # A file is in the way of the directory.
+    disk.link(
+        "set-aside", disk.lookup_or_raise("nodes.conf")
+    )  # A file is in the way of the directory.
     primary.swap_disk(disk)
     assert cluster.run_until_logged("The full sync is postponed", 90)
     assert set(primary.string_values()) == set(keys)
@@ -129,8 +131,10 @@ def test_keys_on_reattached_disk_are_set_aside_after_slots_were_reassigned(
     cluster.run(1)
     assert cluster.run_until_healthy()
     node.swap_disk(disk)
-    assert cluster.until(lambda: node.is_serving and node.plan[0] == "done", 90)
-    assert cluster.until(lambda: not node.string_values(), 10)
+    assert cluster.run_until(
+        lambda: node.is_serving and node.plan_state_and_reason[0] == "done", 90
+    )
+    assert cluster.run_until(lambda: not node.string_values(), 10)
     assert restorable_keys(node, tmp_path) == keys
 
 
@@ -140,8 +144,8 @@ def test_cluster_give_up_never_blocks_plan_until_lost_disk_is_reattached(
     cluster = simulate(shards=2, cluster_node_timeout=TIMEOUT_MS, cluster_give_up="never")
     primary, replica, keys = fill_and_pick_shard(cluster)
     disk, _ = lose_disks(cluster, primary, replica)
-    assert cluster.until(lambda: "cluster-give-up" in primary.plan[1], 10)
-    assert primary.plan[0] == "blocked"
+    assert cluster.run_until(lambda: "cluster-give-up" in primary.plan_state_and_reason[1], 10)
+    assert primary.plan_state_and_reason[0] == "blocked"
     primary.swap_disk(disk)
     cluster.run(1)
     assert cluster.run_until_healthy()
@@ -157,7 +161,7 @@ def test_former_primary_with_last_copy_of_data_is_promoted_on_return(
     former.kill()
     if is_retired:
         successor.call("CLUSTER", "RETIRE", f"{former.name}/6379")
-    assert cluster.until(lambda: successor.is_primary, 10)
+    assert cluster.run_until(lambda: successor.is_primary, 10)
     cluster.run(0.5)
     successor.kill()
     cluster.run(6)
@@ -180,7 +184,7 @@ def test_former_primary_keeps_its_keys_while_planner_waits_for_other_nodes(
     former, _, keys = fill_and_pick_shard(cluster)
     replicas = former.replicas
     former.kill()
-    assert cluster.until(lambda: any(node.is_primary for node in replicas), 10)
+    assert cluster.run_until(lambda: any(node.is_primary for node in replicas), 10)
     cluster.run(1)
     other, successor = sorted(replicas, key=lambda node: node.is_primary)
     other.kill()
@@ -190,11 +194,11 @@ def test_former_primary_keeps_its_keys_while_planner_waits_for_other_nodes(
     # The former primary must find a new node at its successor's address before it is demoted.
     cluster.cut([node for node in cluster.nodes if node is not successor], [former])
     former.start()
-    assert cluster.until(lambda: former.is_serving and former.gossip.myself.is_replica, 5)
+    assert cluster.run_until(lambda: former.is_serving and former.gossip_state.myself.is_replica, 5)
     cluster.heal()
     cluster.run(10)
     assert former.cluster_part.my_primary_id is None
-    assert former.plan[0] == "waiting"
+    assert former.plan_state_and_reason[0] == "waiting"
     lose_disks(cluster, other)
     assert cluster.run_until_healthy()
     assert cluster.missing_keys(keys) == []
@@ -213,8 +217,8 @@ def test_replica_holding_only_keys_of_its_former_shard_does_not_take_over(
     disks = lose_disks(cluster, primary, replica)
     # The manual change has paused the planner.
     assert newcomer.call("CLUSTER", "SHAPE", 2, 1) == b"OK"
-    assert not cluster.until(lambda: newcomer.is_primary, 5)
-    assert "cluster-give-up" in newcomer.plan[1]
+    assert not cluster.run_until(lambda: newcomer.is_primary, 5)
+    assert "cluster-give-up" in newcomer.plan_state_and_reason[1]
     for node, disk in zip((primary, replica), disks, strict=True):
         node.swap_disk(disk)
     cluster.run(5)
@@ -228,7 +232,7 @@ def test_node_down_past_replace_after_is_not_forgotten_if_primary_is_down(
     former, successor, keys = fill_and_pick_shard(cluster)
     former.kill()
     successor.call("CLUSTER", "RETIRE", f"{former.name}/6379")
-    assert cluster.until(lambda: successor.is_primary, 10)
+    assert cluster.run_until(lambda: successor.is_primary, 10)
     cluster.run(3)
     successor.kill()
     cluster.run(25)
@@ -262,13 +266,13 @@ def test_never_synced_replica_is_not_promoted_while_last_copy_is_down(
     keys = cluster.write_keys(3)
     primary = cluster.owner(keys[0])
     holder, empty = primary.replicas
-    assert cluster.until(lambda: len(holder.string_values()) == 3, 5)
+    assert cluster.run_until(lambda: len(holder.string_values()) == 3, 5)
     assert primary.call("CONFIG", "SET", "repl-diskless-sync-delay", 60) == b"OK"
     empty.swap_disk()
-    assert cluster.until(lambda: empty.primary is primary, 20)
+    assert cluster.run_until(lambda: empty.primary is primary, 20)
     holder.kill()
     primary.swap_disk()
-    assert not cluster.until(lambda: empty.owns(keys[0]), 8)
+    assert not cluster.run_until(lambda: empty.owns_key(keys[0]), 8)
     holder.start()
     assert cluster.run_until_healthy(30)
     assert cluster.missing_keys(keys) == []
@@ -284,7 +288,7 @@ def test_retired_replica_with_last_copy_restores_keys_on_return(
     cluster.run(3)
     retired.kill()
     primary.kill()
-    assert cluster.until(lambda: successor.is_primary, 10)
+    assert cluster.run_until(lambda: successor.is_primary, 10)
     cluster.run(0.5)
     successor.kill()
     cluster.run(6)
@@ -305,7 +309,7 @@ def test_replica_with_corrupt_aof_sets_it_aside_and_resyncs(
     if was_primary:
         primary, replica = replica, primary
     corrupt = kill_and_corrupt_aof(replica)
-    assert cluster.until(lambda: primary.owns("key:0"))
+    assert cluster.run_until(lambda: primary.owns_key("key:0"))
     replica.start()
     assert cluster.run_until_logged("Finished with success", 10)
     assert cluster.run_until_healthy()
@@ -320,7 +324,7 @@ def test_primary_with_corrupt_aof_keeps_file_and_exits(simulate: SimulatedCluste
     replica.kill()
     corrupt = kill_and_corrupt_aof(primary)
     primary.start()
-    assert cluster.until(lambda: not primary.is_up, 10)
+    assert cluster.run_until(lambda: not primary.is_up, 10)
     assert corrupt in primary.disk.files.values()
     assert not set_aside_files(primary)
 
@@ -364,7 +368,7 @@ def test_failovers_and_scaling_set_no_data_aside(
     cluster = simulate(cluster_node_timeout=TIMEOUT_MS, cluster_durable=durable)
     primary, replica, keys = fill_and_pick_shard(cluster)
     primary.power_off()
-    assert cluster.until(lambda: replica.is_primary)
+    assert cluster.run_until(lambda: replica.is_primary)
     replica.call("CONFIG", "SET", "repl-backlog-size", 16_384)
     cluster.call("SET", "{key:0}large", "x" * 100_000)
     primary.start()

@@ -31,11 +31,11 @@ def test_failed_import_keys_are_deleted_even_if_aof_base_lacks_own_node_id(
         if isinstance(event, MigrationStepped) and event.state == "failover-paused":
             cluster.call_at(cluster.now, target.restart)
 
-    cluster.observers.append(interrupt)
+    cluster.event_observers.append(interrupt)
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.node_id)
     assert cluster.run_until_logged("DB loaded from append only file", 10)
     cluster.run(0.1)
     assert set(target.string_values()) == set(keys)
-    assert not target.gossip.importing_from
-    assert cluster.until(lambda: not target.string_values(), 10)
+    assert not target.gossip_state.importing_from
+    assert cluster.run_until(lambda: not target.string_values(), 10)
     assert cluster.missing_keys(keys) == []

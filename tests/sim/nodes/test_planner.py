@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from clustrio.node.migration.coordinator import SlotMigration
+from clustrio.node.migration.coordinator import SlotMigrationCoordinator
 from clustrio.node.migration.jobs import JobState, MigrationDirection, SlotMigrationJob
 from clustrio.tools.laboratory.sim.nodes.cluster import Node
 from clustrio.tools.laboratory.sim.nodes.history import Workload
@@ -24,7 +24,7 @@ def test_cluster_with_one_or_two_shards_fails_over(
     primary = cluster.owner("key:0")
     candidates = primary.replicas
     primary.power_off()
-    assert cluster.until(lambda: any(node.owns("key:0") for node in candidates), 5)
+    assert cluster.run_until(lambda: any(node.owns_key("key:0") for node in candidates), 5)
     assert cluster.missing_keys(keys) == []
 
 
@@ -38,7 +38,7 @@ def test_isolated_primary_of_small_cluster_keeps_rejecting_writes(
     cluster.isolate(primary)
     cluster.run(12)
     assert "CLUSTERDOWN" in str(primary.call("SET", "key:0", "lost"))
-    assert primary.plan[0] == "blocked"
+    assert primary.plan_state_and_reason[0] == "blocked"
     cluster.heal()
     assert cluster.run_until_healthy()
 
@@ -51,8 +51,8 @@ def test_one_shard_with_one_replica_reports_that_it_cannot_fail_over(
     (replica,) = primary.replicas
     assert "no automatic failover" in str(replica.call("CLUSTER", "PLAN"))
     primary.power_off()
-    assert cluster.until(lambda: replica.plan[0] == "blocked", 10)
-    assert "TAKEOVER" in replica.plan[1]
+    assert cluster.run_until(lambda: replica.plan_state_and_reason[0] == "blocked", 10)
+    assert "TAKEOVER" in replica.plan_state_and_reason[1]
 
 
 def test_scaling_between_one_and_three_shards_keeps_quorum_and_writes(
@@ -91,7 +91,9 @@ def test_all_nodes_report_cluster_ok_once_any_reports_plan_done(
     cluster.isolate(cluster.nodes[0])
     assert cluster.run_until_logged("Marking node")
     cluster.heal()
-    assert cluster.until(lambda: any(node.plan[0] == "done" for node in cluster.nodes))
+    assert cluster.run_until(
+        lambda: any(node.plan_state_and_reason[0] == "done" for node in cluster.nodes)
+    )
     assert all(b"cluster_state:ok" in node.call("CLUSTER", "INFO") for node in cluster.nodes)
 
 
@@ -117,10 +119,10 @@ def test_unconfigured_node_does_not_join_nodes_outside_its_cluster_join(
     cluster = simulate(shards=1, replicas=1, cluster_node_timeout=1000)
     cluster.write_keys(5)
     (node,) = cluster.owner("key:0").replicas
-    node.options["cluster_join"] = node.ip
+    node.directives["cluster_join"] = node.ip
     node.swap_disk()
     cluster.run(10)
-    assert (node.plan[0], node.string_values()) == ("needs-nodes", {})
+    assert (node.plan_state_and_reason[0], node.string_values()) == ("needs-nodes", {})
 
 
 @pytest.mark.parametrize("durable", ["no", "yes"])
@@ -140,7 +142,7 @@ def test_cluster_forms_although_probes_exceed_half_of_node_timeout(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, replicas=1, cluster_node_timeout=2000, formed=False)
-    cluster.slow(cluster.nodes, cluster.nodes, 0.2)
+    cluster.delay_packets(cluster.nodes, cluster.nodes, 0.2)
     assert cluster.run_until_healthy(60)
 
 
@@ -179,17 +181,19 @@ def test_dead_node_that_never_announced_its_name_does_not_block_planner(
     cluster.run(1)
     unnamed_node.kill()
     cluster.nodes[0].call("CLUSTER", "SHAPE", 1, 2)
-    assert cluster.until(lambda: cluster.nodes[2].primary and cluster.is_settled_and_healthy(), 20)
+    assert cluster.run_until(
+        lambda: cluster.nodes[2].primary and cluster.is_settled_and_healthy(), 20
+    )
 
 
 def node_id(node: Node) -> str:
     assert node.machine.cluster is not None
-    return node.machine.cluster.view.my_id
+    return node.machine.cluster.routing_state.my_id
 
 
 def running_export_jobs(node: Node) -> list[SlotMigrationJob]:
-    jobs = node.machine.parts[SlotMigration].log.jobs
-    return [job for job in jobs if job.operation is MigrationDirection.EXPORT and not job.has_ended]
+    jobs = node.machine.parts[SlotMigrationCoordinator].job_log.jobs
+    return [job for job in jobs if job.direction is MigrationDirection.EXPORT and not job.has_ended]
 
 
 def test_partition_during_scale_out_to_third_shard_leaves_one_side_serving(
@@ -209,12 +213,12 @@ def test_partition_during_scale_out_to_third_shard_leaves_one_side_serving(
     # six.
     assert cluster.run(5, lambda: job.state is JobState.GRANTED)
     cluster.isolate(source, target)
-    assert cluster.until(lambda: any(map(target.owns, keys)), 1)
-    key = next(filter(source.owns, keys))
-    assert cluster.until(lambda: replica.owns(key), 6)
+    assert cluster.run_until(lambda: any(map(target.owns_key, keys)), 1)
+    key = next(filter(source.owns_key, keys))
+    assert cluster.run_until(lambda: replica.owns_key(key), 6)
     for _ in range(4):
         for node in (source, target):
-            assert node.call("SET", next(filter(node.owns, keys)), "lost") != b"OK"
+            assert node.call("SET", next(filter(node.owns_key, keys)), "lost") != b"OK"
         cluster.run(1)
     assert replica.call("SET", key, "kept") == b"OK"
 

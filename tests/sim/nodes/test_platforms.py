@@ -10,11 +10,15 @@ from typing import Any
 import pytest
 
 from clustrio.node.platforms import clocks, files, polling, process, sockets, threads
-from clustrio.tools.laboratory.sim.nodes.isolation import ChildFailedError, preload, run_isolated
+from clustrio.tools.laboratory.sim.nodes.isolation import (
+    ChildFailedError,
+    preload_server,
+    run_in_simulated_child,
+)
 from clustrio.tools.laboratory.sim.nodes.platforms.switch import (
     SIMULATED_MODULES,
     public_callable_names,
-    real_modules,
+    real_platform_modules,
 )
 
 from .conftest import SimulatedClusterFactory
@@ -57,9 +61,11 @@ def test_simulated_poller_and_pool_have_methods_of_real_classes() -> None:
 
 @pytest.mark.slow
 def test_runtime_calls_platform_functions_through_their_modules() -> None:
-    preload()
+    preload_server()
     interface = [
-        getattr(each, name) for each in real_modules() for name in public_callable_names(each)
+        getattr(each, name)
+        for each in real_platform_modules()
+        for name in public_callable_names(each)
     ]
     # These types appear in annotations.
     replaced = {id(each) for each in interface if each not in (sockets.Socket, process.CpuTime)}
@@ -78,7 +84,7 @@ def test_unsimulated_platform_function_fails_only_inside_simulation() -> None:
     with pytest.raises(
         ChildFailedError, match=r"files\.enter_directory isn't simulated: add it to"
     ):
-        run_isolated(lambda: files.enter_directory("."))
+        run_in_simulated_child(lambda: files.enter_directory("."))
     assert clocks.monotonic() > 0
 
 
@@ -97,7 +103,7 @@ def test_builtin_json_module_starts_no_real_thread_in_simulation(
 def test_simulator_preload_does_not_import_fork_unsafe_setproctitle() -> None:
     program = f"""if True:
         import sys
-        from {preload.__module__} import preload
+        from {preload_server.__module__} import preload
         preload()
         assert "setproctitle" not in sys.modules
     """

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.laboratory.sim.nodes.cli import missing_events, run_job
+from clustrio.tools.laboratory.sim.nodes.cli import run_job, uncovered_event_kinds
 from clustrio.tools.laboratory.sim.nodes.run import RunOutcome
-from clustrio.tools.laboratory.sim.nodes.triggers import EVENT_NAMES
-from clustrio.tools.laboratory.sim.parallel import Job
+from clustrio.tools.laboratory.sim.nodes.triggers import REQUIRED_EVENT_NAMES
+from clustrio.tools.laboratory.sim.parallel import SimulationJob
 from clustrio.tools.laboratory.sim.verdict import Verdict
 
 pytestmark = pytest.mark.slow
@@ -57,13 +57,13 @@ def test_documented_sim_cluster_command_detects_its_injected_bug() -> None:
 
 
 def test_cluster_simulation_without_faults_loses_no_writes() -> None:
-    outcome = run_job(Job(1, None, (("faults", ()), ("kind", "classic"), ("bug", None))))
-    assert outcome.verdict is Verdict.OK, outcome.line
+    outcome = run_job(SimulationJob(1, None, (("faults", ()), ("kind", "classic"), ("bug", None))))
+    assert outcome.verdict is Verdict.OK, outcome.summary_line
     assert outcome.write_count > 0
     assert not outcome.loss_counts
 
 
 def test_missing_events_lists_events_that_no_simulation_run_triggered() -> None:
-    first, second, *rest = EVENT_NAMES
+    first, second, *rest = REQUIRED_EVENT_NAMES
     outcomes = [RunOutcome(0, event_counts=Counter(names)) for names in ([second], rest)]
-    assert missing_events(outcomes) == [first]
+    assert uncovered_event_kinds(outcomes) == [first]

@@ -26,8 +26,8 @@ def test_node_with_data_but_no_nodes_conf_is_blocked_and_others_stay_ready(
     members = [node for node in cluster.nodes if node is not stray]
     restart_without_nodes_conf(stray)
     cluster.run(3)
-    first_plan, first_unready = stray.plan, stray.not_ready_reason
-    assert not cluster.until(lambda: any(node.not_ready_reason for node in members), 55)
+    first_plan, first_unready = stray.plan_state_and_reason, stray.not_ready_reason
+    assert not cluster.run_until(lambda: any(node.not_ready_reason for node in members), 55)
     assert first_plan == ("blocked", first_unready)
     assert "move its data files and nodes.conf" in first_plan[1]
     assert sorted(stray.string_values()) == keys
@@ -48,8 +48,8 @@ def test_new_node_joins_cluster_instead_of_node_that_lost_its_nodes_conf(
     cluster.cut([new], [primary, replica])
     cluster.run(3)
     cluster.heal()
-    assert cluster.until(lambda: new.node_id in primary.gossip.nodes, 15)
-    assert len(stray.gossip.nodes) == 1
+    assert cluster.run_until(lambda: new.node_id in primary.gossip_state.nodes, 15)
+    assert len(stray.gossip_state.nodes) == 1
 
 
 def are_all_ready(cluster: Cluster) -> bool:
@@ -66,9 +66,11 @@ def test_replacing_machines_whenever_all_are_ready_loses_no_keys(
     primary = cluster.owner("key:0")
     for old in (*primary.replicas, primary):
         cluster.add_node()
-        assert cluster.until(lambda: cluster.nodes[-1].is_serving and are_all_ready(cluster), 30)
+        assert cluster.run_until(
+            lambda: cluster.nodes[-1].is_serving and are_all_ready(cluster), 30
+        )
         # A dead node that is still a member could cost the cluster its majority in a later round.
-        assert len(old.gossip.nodes) == 2 * shards + 1
+        assert len(old.gossip_state.nodes) == 2 * shards + 1
         old.power_off()
         cluster.run(3)
     assert any("key:0" in node.string_values() for node in cluster.nodes if node.is_up)
@@ -85,6 +87,8 @@ def test_spare_replicates_degraded_shard_until_failed_node_returns(
     primary, spare = cluster.owner("key:0"), cluster.nodes[-1]
     node = primary if role == "primary" else primary.replicas[0]
     node.power_off()
-    assert cluster.until(lambda: "key:0" in spare.string_values(), 6)
+    assert cluster.run_until(lambda: "key:0" in spare.string_values(), 6)
     node.start()
-    assert cluster.until(lambda: cluster.is_settled_and_healthy() and not spare.string_values(), 20)
+    assert cluster.run_until(
+        lambda: cluster.is_settled_and_healthy() and not spare.string_values(), 20
+    )

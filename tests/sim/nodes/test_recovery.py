@@ -156,7 +156,7 @@ def test_replica_that_reconnects_late_sets_aside_writes_its_primary_lost(
     cluster.isolate(late)
     primary.start()
     other.start()
-    assert cluster.until(lambda: not other.not_ready_reason, 10)
+    assert cluster.run_until(lambda: not other.not_ready_reason, 10)
     cluster.heal()
     assert cluster.run_until_healthy(30)
     (saved,) = _set_aside_file_contents(late)
@@ -177,7 +177,7 @@ def test_replica_with_dead_link_sets_aside_writes_its_primary_lost(
         _truncate_new_keys_from_aof(primary)
     primary.start()
     other.start()
-    assert cluster.until(lambda: not other.not_ready_reason, 10)
+    assert cluster.run_until(lambda: not other.not_ready_reason, 10)
     # The cluster bus must reconnect before the replica notices that its link is dead.
     cluster.hold_packets(late, primary, 5, is_bus=False)
     cluster.hold_packets(primary, late, 5, is_bus=False)

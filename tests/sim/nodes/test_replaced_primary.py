@@ -17,7 +17,7 @@ def test_replaced_primary_rejects_writes_while_it_cannot_reach_its_successor(
     cluster = simulate.classic(1, 0, 0, cluster_secret=secret, repl_diskless_sync_delay=0)
     primary, _, _, replica = cluster.nodes
     cluster.isolate(primary)
-    assert cluster.until(lambda: replica.is_primary, 60)
+    assert cluster.run_until(lambda: replica.is_primary, 60)
     cluster.run(5)
     cluster.heal()
     cluster.cut([primary], [replica])
@@ -50,16 +50,18 @@ def test_replaced_primary_does_not_regain_its_slots_by_finishing_an_import(
     assert primary.call(*setslot, "IMPORTING", source.node_id) == b"OK"
     cluster.run(0.5)
     primary.kill()
-    assert cluster.until(lambda: replica.is_primary, 15)
+    assert cluster.run_until(lambda: replica.is_primary, 15)
     assert replica.call("SET", KEY, "new") == b"OK"
     cluster.cut([primary], [replica])
     cluster.cut([replica], [primary])
     primary.start()
-    assert cluster.until(lambda: primary.is_serving and primary.gossip.unconfirmed_claims, 5)
+    assert cluster.run_until(
+        lambda: primary.is_serving and primary.gossip_state.unconfirmed_claims, 5
+    )
     assert "may have been replaced" in str(primary.call(*setslot, "NODE", primary.node_id))
     assert "may have been replaced" in str(primary.call(*setslot, "IMPORTING", source.node_id))
     cluster.heal()
-    assert cluster.until(lambda: primary.primary is replica, 15)
+    assert cluster.run_until(lambda: primary.primary is replica, 15)
     assert replica.call("GET", KEY) == b"new"
 
 
@@ -95,7 +97,7 @@ def test_forced_failover_is_rejected_by_replica_that_never_synced(
     assert cluster.run_until_healthy()
     assert cluster.missing_keys(keys) == []
     assert replica.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
-    assert cluster.until(lambda: replica.is_primary, 5)
+    assert cluster.run_until(lambda: replica.is_primary, 5)
 
 
 def test_manual_failover_waits_for_sync_if_primary_has_no_replication_offset(
@@ -108,10 +110,10 @@ def test_manual_failover_waits_for_sync_if_primary_has_no_replication_offset(
     cluster.hold_packets(primary, replica, 4, is_bus=False)
     primary.restart()
     replica.restart()
-    assert cluster.until(lambda: primary.is_settled)
+    assert cluster.run_until(lambda: primary.is_settled)
     keys = cluster.write_keys(10, "{b}")
     assert replica.call("CLUSTER", "FAILOVER") == b"OK"
-    assert cluster.until(lambda: replica.is_primary, 5)
+    assert cluster.run_until(lambda: replica.is_primary, 5)
     assert cluster.missing_keys(keys) == []
 
 
@@ -123,9 +125,9 @@ def test_forgotten_primary_that_returns_with_its_disk_rejects_writes(
     old_id, shard = primary.node_id, [primary, *primary.replicas]
     disks = [node.swap_disk() for node in shard]
     others = [node for node in cluster.nodes if node not in shard]
-    assert cluster.until(lambda: not any(old_id in node.gossip.nodes for node in others))
+    assert cluster.run_until(lambda: not any(old_id in node.gossip_state.nodes for node in others))
     for node, disk in zip(shard, disks, strict=True):
         node.swap_disk(disk)
-    while cluster.run(0.5) or primary.gossip.myself.is_primary:
+    while cluster.run(0.5) or primary.gossip_state.myself.is_primary:
         assert isinstance(primary.call("APPEND", KEY, "x"), Exception)
         assert cluster.now < 120

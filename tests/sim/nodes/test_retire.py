@@ -15,7 +15,7 @@ def wait_for_shape_checking_min_copies(cluster: Cluster, keys: list[str], copies
     def is_done() -> bool:
         held = [node.string_values() for node in cluster.nodes]
         assert min(sum(key in each for each in held) for key in keys) >= copies
-        return all(node.plan[0] == "done" for node in cluster.nodes)
+        return all(node.plan_state_and_reason[0] == "done" for node in cluster.nodes)
 
     return cluster.run(60, is_done) and cluster.run_until_healthy(10)
 
@@ -25,7 +25,7 @@ def planner_name_of(node: Node) -> str:
 
 
 def witness_id(node: Node) -> str:
-    with node.inspecting() as machine:
+    with node.in_process_context() as machine:
         assert machine.cluster is not None
         return machine.cluster.shard_members.membership().witness_id
 
@@ -55,7 +55,7 @@ def test_spare_replaces_retired_node_without_reducing_copies(
     node = cluster.owner("key:0") if role == "primary" else cluster.owner("key:0").replicas[0]
     assert cluster.nodes[-1].call("CLUSTER", "RETIRE", planner_name_of(node)) == b"OK"
     assert wait_for_shape_checking_min_copies(cluster, keys, replicas + 1)
-    assert cluster.until(lambda: is_empty_spare(node), 5)
+    assert cluster.run_until(lambda: is_empty_spare(node), 5)
     assert node.call("CLUSTER", "MYID").decode() not in map(witness_id, cluster.nodes)
     node.power_off()
     assert cluster.missing_keys(keys) == []
@@ -70,13 +70,13 @@ def test_retired_node_keeps_its_data_until_it_is_replaced(
     node = cluster.owner("key:0")
     assert node.call("CLUSTER", "RETIRE", planner_name_of(node)) == b"OK"
     cluster.run(5)
-    assert node.plan[0] == "needs-nodes"
-    assert f"not counting the retired {planner_name_of(node)}" in node.plan[1]
+    assert node.plan_state_and_reason[0] == "needs-nodes"
+    assert f"not counting the retired {planner_name_of(node)}" in node.plan_state_and_reason[1]
     assert node.string_values() == cluster.owner("key:0").string_values()
     assert node.not_ready_reason is None
     node.call("CLUSTER", "SHAPE", 1, 1)
     assert wait_for_shape_checking_min_copies(cluster, keys, 1)
-    assert cluster.until(lambda: is_empty_spare(node), 5)
+    assert cluster.run_until(lambda: is_empty_spare(node), 5)
     assert cluster.missing_keys(keys) == []
 
 
@@ -95,8 +95,8 @@ def test_retired_node_gets_no_data_until_cluster_retire_undo(
     node.swap_disk()
     assert cluster.run_until_healthy(30)
     cluster.owner("key:0").replicas[0].power_off()
-    assert cluster.until(lambda: node.plan[0] == "needs-nodes", 20)
+    assert cluster.run_until(lambda: node.plan_state_and_reason[0] == "needs-nodes", 20)
     cluster.run(3)
     assert is_empty_spare(node)
     assert node.call("CLUSTER", "RETIRE", planner_name_of(node), "UNDO") == b"OK"
-    assert cluster.until(lambda: len(node.string_values()) == 3, 20)
+    assert cluster.run_until(lambda: len(node.string_values()) == 3, 20)

@@ -39,13 +39,13 @@ def _diverged_replica(cluster: Cluster) -> tuple[Node, Node, list[str]]:
     cluster.write_keys(10, "shared")
     cluster.run(1)
     replica.kill()
-    keys = [key for key in cluster.write_keys(20) if primary.owns(key)]
+    keys = [key for key in cluster.write_keys(20) if primary.owns_key(key)]
     cluster.run(2)
     primary.kill()
     replica.start()
-    assert cluster.until(lambda: replica.is_serving, 5)
+    assert cluster.run_until(lambda: replica.is_serving, 5)
     assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
-    assert cluster.until(lambda: replica.owns("key:0"), 5)
+    assert cluster.run_until(lambda: replica.owns_key("key:0"), 5)
     # The manual change has paused the planner.
     assert replica.call("CLUSTER", "SHAPE", *replica.shape) == b"OK"
     cluster.run(3)
@@ -54,7 +54,7 @@ def _diverged_replica(cluster: Cluster) -> tuple[Node, Node, list[str]]:
 
 
 def _block_set_aside_directory(node: Node) -> None:
-    node.disk.link("set-aside", node.disk.find("nodes.conf"))
+    node.disk.link("set-aside", node.disk.lookup_or_raise("nodes.conf"))
 
 
 def test_set_aside_files_are_reported_with_key_count_and_size(
@@ -89,7 +89,7 @@ def test_replica_that_cannot_set_keys_aside_backs_off_and_blocks_the_plan(
     # The delays are 1, 2, 4, 8, 16, 32 and 60 s.
     assert len(cluster.log_lines_containing(_SYNC_POSTPONED_MESSAGE)) == 8
     for node in cluster.nodes:
-        state, reason = node.plan
+        state, reason = node.plan_state_and_reason
         assert state == "blocked"
         assert f"{replica.name}/6379 cannot write" in reason
         assert "free some space" in reason
@@ -111,8 +111,8 @@ def test_replica_without_space_for_a_snapshot_backs_off_and_blocks_the_plan(
     replica.resume()
     cluster.run(25)
     assert len(cluster.log_lines_containing("Cannot write the snapshot received")) == 5
-    assert primary.plan[0] == "blocked"
-    assert "No space left on device" in primary.plan[1]
+    assert primary.plan_state_and_reason[0] == "blocked"
+    assert "No space left on device" in primary.plan_state_and_reason[1]
     replica.disk.repair()
     assert cluster.run_until_healthy(20)
     assert set(replica.string_values()) == set(keys)
@@ -125,12 +125,14 @@ def test_changing_primary_resets_backoff_of_postponed_full_sync(
     primary, replica, _ = _diverged_replica(cluster)
     _block_set_aside_directory(replica)
     replica.start()
-    assert cluster.until(
+    assert cluster.run_until(
         lambda: len(cluster.log_lines_containing(_SYNC_POSTPONED_MESSAGE)) == 5, 30
     )
     other = next(node for node in cluster.nodes if node.replicas and node is not primary)
     assert replica.call("CLUSTER", "REPLICATE", other.node_id) == b"OK"
-    assert cluster.until(lambda: len(cluster.log_lines_containing(_SYNC_POSTPONED_MESSAGE)) == 6, 1)
+    assert cluster.run_until(
+        lambda: len(cluster.log_lines_containing(_SYNC_POSTPONED_MESSAGE)) == 6, 1
+    )
 
 
 def test_disabling_cluster_set_aside_discards_keys_and_resumes_full_sync(
@@ -140,12 +142,12 @@ def test_disabling_cluster_set_aside_discards_keys_and_resumes_full_sync(
     primary, replica, _ = _diverged_replica(cluster)
     _block_set_aside_directory(replica)
     replica.start()
-    assert cluster.until(
+    assert cluster.run_until(
         lambda: len(cluster.log_lines_containing(_SYNC_POSTPONED_MESSAGE)) == 5, 30
     )
     replica.disk.unlink("set-aside")
     assert replica.call("CONFIG", "SET", "cluster-set-aside", "no") == b"OK"
-    assert cluster.until(lambda: replica.string_values() == primary.string_values(), 3)
+    assert cluster.run_until(lambda: replica.string_values() == primary.string_values(), 3)
     assert cluster.run_until_healthy(3)
     assert len(cluster.log_lines_containing("discarded, because cluster-set-aside is no")) == 1
     assert not set_aside_files(replica)
@@ -159,7 +161,7 @@ def test_election_of_restarted_replica_counts_as_unverified_promotion(
     replica.kill()
     primary.kill()
     replica.start()
-    assert cluster.until(lambda: replica.owns("key:0"), 20)
+    assert cluster.run_until(lambda: replica.owns_key("key:0"), 20)
     assert _unverified_promotions(cluster) == {replica: 1}
 
 
@@ -197,5 +199,5 @@ def test_ordinary_failover_does_not_count_as_unverified_promotion(
     cluster = simulate(cluster_node_timeout=TIMEOUT_MS)
     primary, replica, _ = fill_and_pick_shard(cluster)
     primary.power_off()
-    assert cluster.until(lambda: replica.is_primary, 10)
+    assert cluster.run_until(lambda: replica.is_primary, 10)
     assert _unverified_promotions(cluster) == {}

@@ -21,9 +21,9 @@ def test_restarted_primary_waits_for_newer_replica_that_cannot_be_elected(
     primary.restart()
     cluster.run(12)
     assert primary.not_ready_reason
-    assert "CLUSTER FAILOVER TAKEOVER" in primary.plan[1]
+    assert "CLUSTER FAILOVER TAKEOVER" in primary.plan_state_and_reason[1]
     assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
-    assert cluster.until(lambda: primary.primary is replica, 10)
+    assert cluster.run_until(lambda: primary.primary is replica, 10)
     assert list(replica.string_values()) == ["key:0"]
 
 
@@ -37,13 +37,13 @@ def test_replica_that_never_synced_with_new_primary_starts_no_election(
     cluster.run(0.5)
     cluster.isolate(stale)
     assert second.call("CLUSTER", "FAILOVER") == b"OK"
-    assert cluster.until(lambda: first.primary is second, 5)
+    assert cluster.run_until(lambda: first.primary is second, 5)
     keys = cluster.write_keys(3, "{b}")
     cluster.run(0.5)
     first.kill()
     second.kill()
     cluster.heal()
-    assert not cluster.until(lambda: stale.is_primary, 8)
+    assert not cluster.run_until(lambda: stale.is_primary, 8)
     # It may stand for its former primary, if it hears of that failure before the new owner.
     log = "\n".join(cluster.log_lines_containing(f" {stale.name} "))
     _, found, later = log.partition(f"became replica (primary {second.node_id}")
@@ -67,13 +67,13 @@ def test_stale_replica_is_not_elected_after_its_silent_link_closes(
     cluster.isolate(replica)
     keys = cluster.write_keys(3, "{b}")
     link_s = 25 if times_out else 6
-    is_down = cluster.until(lambda: not replica.machine.replication.is_link_up, link_s)
+    is_down = cluster.run_until(lambda: not replica.machine.replication.is_link_up, link_s)
     assert is_down == times_out
     # The queued writes must not arrive when the partition ends.
     cluster.reset_connections(primary, replica)
     primary.kill()
     cluster.heal()
-    assert not cluster.until(lambda: replica.is_primary, 8)
+    assert not cluster.run_until(lambda: replica.is_primary, 8)
     primary.start()
     assert cluster.run_until_healthy(30)
     assert cluster.missing_keys(keys) == []
@@ -97,7 +97,7 @@ def test_stale_replica_waits_for_newer_replica_after_primary_restarts(
     cluster.heal()
     cluster.isolate(newest)
     primary.restart()
-    assert not cluster.until(lambda: stale.is_primary, 5)
+    assert not cluster.run_until(lambda: stale.is_primary, 5)
     cluster.heal()
     assert cluster.run_until_healthy(30)
     assert cluster.missing_keys(keys) == []
@@ -119,7 +119,7 @@ def test_give_up_never_prevents_electing_stale_replica_over_newer_one(
     # After a restart, a replica without keys doesn't stand for election.
     newest.restart()
     cluster.heal()
-    assert not cluster.until(lambda: stale.is_primary, 10)
+    assert not cluster.run_until(lambda: stale.is_primary, 10)
     primary.start()
     assert cluster.run_until_healthy(30)
     assert not stale.string_values()
@@ -139,7 +139,7 @@ def test_restarted_replica_replaces_empty_primary_that_has_higher_offset(
     cluster.write_keys(1, "{b}temporary")
     assert primary.call("FLUSHALL") == b"OK"
     replica.start()
-    assert cluster.until(lambda: replica.is_primary, 15)
+    assert cluster.run_until(lambda: replica.is_primary, 15)
     assert cluster.missing_keys(keys + cluster.write_keys(3, "{b}new")) == []
 
 
@@ -156,7 +156,7 @@ def test_manual_failover_does_not_count_an_offset_from_before_the_primary_restar
     assert cluster.run_until_logged("Serving without having heard from", 15)
     keys = cluster.write_keys(3, "{b}")
     cluster.heal()
-    assert cluster.until(lambda: replica.call("CLUSTER", "FAILOVER") == b"OK", 5)
+    assert cluster.run_until(lambda: replica.call("CLUSTER", "FAILOVER") == b"OK", 5)
     cluster.run(10)
     assert cluster.missing_keys(keys) == []
 
@@ -179,7 +179,7 @@ def test_stale_replica_does_not_overtake_a_sibling_that_waits_for_the_primary(
     cluster.run(0.5)
     primary.kill()
     stale.start()
-    assert cluster.until(lambda: stale.is_primary or newest.is_primary, 30)
+    assert cluster.run_until(lambda: stale.is_primary or newest.is_primary, 30)
     assert newest.is_primary
     assert cluster.missing_keys(keys) == []
 
@@ -198,6 +198,6 @@ def test_restarted_replica_without_cluster_join_is_elected_instead_of_older_sibl
     cluster.run(0.1)
     cluster.isolate(primary)
     newest.restart()
-    assert cluster.until(lambda: stale.is_primary or newest.is_primary, 15)
+    assert cluster.run_until(lambda: stale.is_primary or newest.is_primary, 15)
     assert newest.is_primary
     assert set(keys) <= newest.string_values().keys()

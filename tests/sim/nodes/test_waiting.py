@@ -14,7 +14,7 @@ def test_wait_does_not_count_a_replica_that_is_loading_its_first_snapshot(
     pairs = (each for number in range(10) for each in (f"{{a}}{number}", 1))
     assert primary.call("MSET", *pairs) == b"OK"
     replica = cluster.add_node()
-    cluster.until(lambda: replica.is_loaded)
+    cluster.run_until(lambda: replica.is_loaded)
     replica.call("CLUSTER", "MEET", primary.ip, 6379)
     cluster.replicate(replica, primary)
     assert cluster.run_until_logged("Loading DB in memory", 5)
@@ -37,7 +37,7 @@ def test_waitaof_does_not_count_an_offset_from_before_a_full_sync(
     cluster.replicate(replica, primary)
     assert cluster.run_until_logged("Finished with success", 5)
     assert replica.machine.persistence.pending_fsyncs
-    assert cluster.until(lambda: not replica.machine.persistence.pending_fsyncs, 5)
+    assert cluster.run_until(lambda: not replica.machine.persistence.pending_fsyncs, 5)
     assert primary.call("SET", "a", "awaited") == b"OK"
     assert primary.call("WAITAOF", 0, 1, 0)[1] == 1
     assert is_in_aof(replica.disk, b"awaited", is_synced=True)

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import Final, NamedTuple
 
-from clustrio.slots.history import TIPS_MAX
+from clustrio.slots.history import BRANCH_TIPS_MAX
 
 from .rules import Rules
 from .state import Budget, Copy, Link, Node, State, Status, Stream, Volume, Write
@@ -49,13 +49,13 @@ class Model:
         writes, record, stream = node.copy
         stream = stream._replace(entries=(*stream.entries, entry))
         if self._rules.counts_as_write(entry):
-            record = record._replace(written_offset=stream.offset)
+            record = record._replace(last_write_offset=stream.offset)
         if entry is None:
             return node._replace(copy=Copy(writes, record, stream))
         writes, volume = (*writes, entry), node.volume
         if self.setup.storage in ("always", "everysec"):
             # An AOF only ends with a replication ID while the node is idle.
-            logged = Copy(writes, record, Stream("", record.written_offset))
+            logged = Copy(writes, record, Stream("", record.last_write_offset))
             unsynced = volume.versions if self.setup.storage == "everysec" else ()
             volume = volume._replace(versions=(*unsynced, logged))
         return node._replace(copy=Copy(writes, record, stream), volume=volume)
@@ -67,7 +67,7 @@ class Model:
 
     # --- clients, faults and operators ------------------------------------------------------------
 
-    def events(self, state: State) -> Iterator[Transition]:
+    def external_transitions(self, state: State) -> Iterator[Transition]:
         primary, budget = state.primary, state.budget
         if primary is not None and budget.writes:
             node = state.nodes[primary]
@@ -233,7 +233,9 @@ class Model:
             violation = Violation.ERASED
         elif kept and set(old.writes) <= set(source.writes):
             # A truncated history may cause a needless file, but never an erased write.
-            violation = Violation.NEEDLESS_FILE if len(copy.record.lineage) < TIPS_MAX else None
+            violation = (
+                Violation.NEEDLESS_FILE if len(copy.record.lineage) < BRANCH_TIPS_MAX else None
+            )
         return Transition(f"full-sync {_NODE_NAMES[index]}", after, violation)
 
 

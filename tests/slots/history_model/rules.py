@@ -1,14 +1,14 @@
 """The decisions that nodes make from their histories, and some plausible but wrong variants."""
 
 from clustrio.node.persistence.stored_history import HistoryRecord
-from clustrio.node.replication.lineage import HistoryOffer
+from clustrio.node.replication.lineage import PrimaryHistoryReply
 from clustrio.slots.history import (
     Term,
-    covers,
+    common_prefix_offset,
     history_up_to,
+    includes_all_writes,
     last_tip,
     promotion_rank,
-    shared_offset,
     with_branch,
 )
 
@@ -32,16 +32,18 @@ class Rules:
         return entry is not None
 
     def may_skip_to_branch(self, source: Copy, copy: Copy) -> bool:
-        return HistoryOffer(b"", 1, source.record).branches_from(copy.record.history)
+        return PrimaryHistoryReply(b"", 1, source.record).branch_starts_at_history(
+            copy.record.history
+        )
 
     def writes_to_set_aside(self, source: Copy, copy: Copy) -> Writes:
         theirs, mine = (
             history_up_to(source.record.lineage, source.stream.offset),
             copy.record.history,
         )
-        if covers(theirs, mine):
+        if includes_all_writes(theirs, mine):
             return ()
-        shared = shared_offset(mine, theirs)
+        shared = common_prefix_offset(mine, theirs)
         return tuple(write for write in copy.writes if write.offset > shared)
 
 
@@ -70,7 +72,7 @@ class RanksEmptyBranches(Rules):
     """Let a branch count before its first write."""
 
     def rank(self, copy: Copy) -> tuple[int, ...]:
-        return (*last_tip(copy.record.lineage)[:2], copy.record.written_offset)
+        return (*last_tip(copy.record.lineage)[:2], copy.record.last_write_offset)
 
 
 class NamesBranchesByEpoch(Rules):
@@ -87,14 +89,16 @@ class CountsPings(Rules):
         return True
 
     def writes_to_set_aside(self, source: Copy, copy: Copy) -> Writes:
-        return () if covers(source.record.history, copy.record.history) else copy.writes
+        return (
+            () if includes_all_writes(source.record.history, copy.record.history) else copy.writes
+        )
 
 
 class SkipsIfCovered(Rules):
     """Skip to the start of a branch with only some of the writes that came before it."""
 
     def may_skip_to_branch(self, source: Copy, copy: Copy) -> bool:
-        return covers(source.record.lineage[:-1], copy.record.history)
+        return includes_all_writes(source.record.lineage[:-1], copy.record.history)
 
 
 class TrustsTruncation(Rules):

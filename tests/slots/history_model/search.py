@@ -37,7 +37,11 @@ def run_script(model: Model, script: str) -> set[State]:
             state = pending.pop()
             moves = list(model.automatic_transitions(state))
             if step != "settle":
-                moves = [move for move in (*moves, *model.events(state)) if move.name == step]
+                moves = [
+                    move
+                    for move in (*moves, *model.external_transitions(state))
+                    if move.name == step
+                ]
             elif not moves:
                 states.add(state)
             assert not any(move.violation for move in moves), f"{step} fails in: {script}"
@@ -63,7 +67,7 @@ def explore(search: SearchSpec, rules: Rules) -> Outcome:
             moves = list(model.automatic_transitions(state))
             if not moves and model.is_stuck(state):
                 return Outcome(len(seen), Violation.STUCK, _path_to_script(path))
-            for name, after, violation in (*moves, *model.events(state)):
+            for name, after, violation in (*moves, *model.external_transitions(state)):
                 if violation is not None:
                     return Outcome(len(seen), violation, _path_to_script((name, path)))
                 is_fault = after.budget.faults < state.budget.faults

@@ -4,7 +4,7 @@ from typing import Final
 
 import pytest
 
-from clustrio.slots.history import TIPS_MAX
+from clustrio.slots.history import BRANCH_TIPS_MAX
 
 from . import rules
 from .model import Model, ShardSetup, Violation
@@ -24,7 +24,7 @@ _RESTART_STEPS: Final = ", stop A, start A, promote A, write"
 #: B stops with a write that A may lose. The next branch pushes B's branch out of A's history.
 ALMOST_TRUNCATED_HISTORY_SCRIPTS: Final = (
     f"write{_RESTART_STEPS}, settle, write, replicate B, stop B, power-off A, start A, promote A, "
-    "write" + _RESTART_STEPS * (TIPS_MAX - 3),
+    "write" + _RESTART_STEPS * (BRANCH_TIPS_MAX - 3),
 )
 
 #: For each search, the budget in CI and the budget with `--full-model`.

@@ -24,7 +24,7 @@ def match_exactly(command: Sequence[bytes], ours: Reply, theirs: Reply) -> bool:
 
 def match_any_error(command: Sequence[bytes], ours: Reply, theirs: Reply) -> bool:
     """Accept any two errors, because Redis 8 validates new options in a different order."""
-    return ours == theirs or ours.kind == theirs.kind == b"-"
+    return ours == theirs or ours.type_byte == theirs.type_byte == b"-"
 
 
 def _sorted_items(reply: Reply) -> list[Reply]:
@@ -33,14 +33,14 @@ def _sorted_items(reply: Reply) -> list[Reply]:
 
 def match_unordered(command: Sequence[bytes], ours: Reply, theirs: Reply) -> bool:
     """Ignore the order of elements, for replies that come from a hash table."""
-    if ours.kind not in _AGGREGATE_TYPES or ours.kind != theirs.kind:
+    if ours.type_byte not in _AGGREGATE_TYPES or ours.type_byte != theirs.type_byte:
         return ours == theirs
     return ours == theirs or _sorted_items(ours) == _sorted_items(theirs)
 
 
 def match_unordered_pairs(command: Sequence[bytes], ours: Reply, theirs: Reply) -> bool:
     """Ignore the order of pairs, for replies such as that of HGETALL, which is flat in RESP2."""
-    if ours.kind not in _AGGREGATE_TYPES or ours.kind != theirs.kind:
+    if ours.type_byte not in _AGGREGATE_TYPES or ours.type_byte != theirs.type_byte:
         return ours == theirs
 
     def pairs(reply: Reply) -> list[str]:
@@ -52,16 +52,16 @@ def match_unordered_pairs(command: Sequence[bytes], ours: Reply, theirs: Reply) 
 
 def match_type(command: Sequence[bytes], ours: Reply, theirs: Reply) -> bool:
     """Compare only the type and whether the reply is null, for random values."""
-    if b"-" in (ours.kind, theirs.kind):
+    if b"-" in (ours.type_byte, theirs.type_byte):
         return ours == theirs
-    return ours.kind == theirs.kind and (ours.value is None) == (theirs.value is None)
+    return ours.type_byte == theirs.type_byte and (ours.value is None) == (theirs.value is None)
 
 
 def match_type_and_length(command: Sequence[bytes], ours: Reply, theirs: Reply) -> bool:
     """Compare only the type and the number of elements, for random selections."""
     if not isinstance(ours.value, tuple) or not isinstance(theirs.value, tuple):
         return match_type(command, ours, theirs)
-    return ours.kind == theirs.kind and len(ours.value) == len(theirs.value)
+    return ours.type_byte == theirs.type_byte and len(ours.value) == len(theirs.value)
 
 
 def _is_within_tolerance(ours: Reply, theirs: Reply, tolerance: int) -> bool:
@@ -100,7 +100,7 @@ _EARLIEST_TIME_MS: Final = 1_000_000_000_000
 def match_with_approximate_times(command: Sequence[bytes], ours: Reply, theirs: Reply) -> bool:
     """Compare exactly, except for the times that XINFO and XPENDING report."""
     if isinstance(ours.value, tuple) and isinstance(theirs.value, tuple):
-        if ours.kind != theirs.kind or len(ours.items) != len(theirs.items):
+        if ours.type_byte != theirs.type_byte or len(ours.items) != len(theirs.items):
             return False
         names = [None, *(item.value for item in ours.items)]
         is_pending = len(ours.items) == _PENDING_TIME_INDEX + 2
@@ -122,9 +122,17 @@ def match_scan_page(command: Sequence[bytes], ours: Reply, theirs: Reply) -> boo
 
     The elements are only compared if both servers complete the scan in one page.
     """
-    if ours.kind != b"*" or theirs.kind != b"*" or len(ours.items) != 2 or len(theirs.items) != 2:
+    if (
+        ours.type_byte != b"*"
+        or theirs.type_byte != b"*"
+        or len(ours.items) != 2
+        or len(theirs.items) != 2
+    ):
         return ours == theirs
-    if ours.items[0].kind != theirs.items[0].kind or ours.items[1].kind != theirs.items[1].kind:
+    if (
+        ours.items[0].type_byte != theirs.items[0].type_byte
+        or ours.items[1].type_byte != theirs.items[1].type_byte
+    ):
         return False
     is_first_page = b"0" in command[1:3]
     if is_first_page and ours.items[0].value == theirs.items[0].value == b"0":
@@ -171,6 +179,6 @@ def match_geo_search(command: Sequence[bytes], ours: Reply, theirs: Reply) -> bo
 
 def match_string_length(command: Sequence[bytes], ours: Reply, theirs: Reply) -> bool:
     """Compare only the lengths of two generated passwords."""
-    if ours.kind != b"$" or theirs.kind != b"$":
+    if ours.type_byte != b"$" or theirs.type_byte != b"$":
         return ours == theirs
     return len(ours.text) == len(theirs.text)

@@ -93,12 +93,12 @@ def _rules_by_family() -> dict[str, list[Rule]]:
             else spec.group
         )
         uses_values = spec.group == EXTENSION_COMMAND_GROUP or (
-            spec.keys and spec.flags & _DATA_ACCESS_FLAGS
+            spec.key_specs and spec.flags & _DATA_ACCESS_FLAGS
         )
         # MIGRATE needs another server.
         if family and uses_values and spec.name != "MIGRATE":
             weight = 4 if Flag.DENYOOM in spec.flags else 2 if spec.is_write else 1
-            arguments, find = parse_arguments(spec.args), _extreme_vocabulary(family, spec)
+            arguments, find = parse_arguments(spec.args_syntax), _extreme_vocabulary(family, spec)
             rule = Rule(
                 spec.full_name,
                 arguments,

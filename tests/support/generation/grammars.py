@@ -189,7 +189,7 @@ def _make_rule(group: str, name: str, syntax: str) -> Rule:
 def _make_rules(group: str, specs: list[CommandSpec]) -> list[Rule]:
     lines = [line.split(maxsplit=1) for line in _EXTRA_SYNTAXES.get(group, "").strip().splitlines()]
     return [
-        *(_make_rule(group, spec.full_name, spec.args) for spec in specs),
+        *(_make_rule(group, spec.full_name, spec.args_syntax) for spec in specs),
         *(_make_rule(group, name, syntax) for name, syntax in lines),
     ]
 

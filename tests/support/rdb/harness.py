@@ -11,7 +11,7 @@ from clustrio.node.data.clock import Clock
 from clustrio.node.data.keyspace import Keyspace
 from clustrio.node.formats.rdb import KeyspaceSink, ReadOptions, SnapshotReader, SnapshotSink
 from clustrio.node.formats.rdb.lengths import encode_string
-from clustrio.node.formats.rdb.metadata import METADATA_FIELD
+from clustrio.node.formats.rdb.metadata import METADATA_AUX_FIELD
 from clustrio.node.values.streamids import LARGEST_ID, StreamId, split_stream_id, stream_id
 
 
@@ -39,11 +39,11 @@ def to_builtin_with_metadata(value: Any) -> Any:
         groups = []
         for name, group in sorted(value.groups.items()):
             pending = []
-            group.seek(0, LARGEST_ID)
-            while group.step():
-                owner = group.owner.name
+            group.seek_pending(0, LARGEST_ID)
+            while group.next_pending():
+                owner = group.current_entry_owner.name
                 times = (group.delivered_at_ms, group.delivery_count)
-                pending.append((split_stream_id(group.pending_id), owner, *times))
+                pending.append((split_stream_id(group.current_pending_id), owner, *times))
             seen = {each.name: each.seen_time_ms for each in group.consumers.values()}
             groups.append((name, group.last_id, group.entries_read, pending, sorted(seen.items())))
         counters = (value.size, value.first_id, value.last_id, value.max_deleted_id)
@@ -68,7 +68,7 @@ def build_snapshot(*parts: bytes, version: bytes = b"0010", with_checksum: bool 
 def metadata_field(*command: bytes) -> bytes:
     """Return the AUX field that stores a command as metadata of database 0."""
     value = b"".join(encode_string(arg, False) for arg in (b"0", command[0], *command))
-    return b"\xfa" + encode_string(METADATA_FIELD, False) + encode_string(value, False)
+    return b"\xfa" + encode_string(METADATA_AUX_FIELD, False) + encode_string(value, False)
 
 
 def new_keyspace(clustered: bool = False) -> Keyspace:
@@ -108,7 +108,7 @@ def read_snapshot_in_chunks(
     for start in range(0, len(data), piece_bytes):
         reader.feed(data[start : start + piece_bytes])
     reader.finish()
-    assert reader.remainder == b""
+    assert reader.trailing_data == b""
     assert reader.consumed_bytes == len(data)
 
 
@@ -202,7 +202,7 @@ def _random_hash(random: Random) -> HashValue:
     if random.randrange(3) == 0:
         for field in list(value):
             if random.randrange(2):
-                value.expire_at(field, random.randint(2000, 2**45))
+                value.expire_field_at(field, random.randint(2000, 2**45))
     return value
 
 
@@ -235,7 +235,7 @@ def _add_group(random: Random, stream: StreamValue, name: bytes, ids: list[Strea
         consumer = stream.create_consumer(group, b"consumer%d" % number, random.randrange(2**42))
         assert consumer is not None
         for entry_id in random.sample(ids, len(ids) // 3):
-            if not group.find(entry_id):
+            if not group.select_pending(entry_id):
                 stream.assign_pending(group, entry_id, consumer, random.randrange(2**42), 3)
 
 

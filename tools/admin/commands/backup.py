@@ -14,7 +14,7 @@ from pathlib import Path
 
 from ....node.platforms import files as platform_files
 from ..backup_storage import (
-    NODES_FILE,
+    MANIFEST_FILE_NAME,
     PARTIAL_SUFFIX,
     BackupLocation,
     Bucket,
@@ -25,7 +25,7 @@ from ..backup_storage import (
     timestamped_directory_name,
 )
 from ..consistent_snapshot import SnapshotCoordinator, SnapshotTransfer, run_concurrently
-from ..diagnosis import maybe_plan
+from ..diagnosis import maybe_read_cluster_plan
 from ..failures import AdminError, ReplyError, UsageError
 from ..options import parse_connection_options, positive_float, seed_address
 from ..rdb_reader import RdbFile
@@ -36,11 +36,11 @@ from ..retention import (
     read_backup_summary,
     summarize_manifest,
 )
-from ..screen import CommandResult, Json, Screen, format_count, format_size
+from ..screen import CommandOutput, CommandResult, Json, format_count, format_size
 from ..topology import Cluster, Member
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("address", nargs="+", metavar="HOST:PORT DESTINATION")
     parser.add_argument(
         "--from-replicas",
@@ -71,7 +71,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     *seed, target = options.address
     if not seed:
         raise UsageError("HOST:PORT and a directory or URL are required")
@@ -113,9 +113,9 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
     return CommandResult(True, fields)
 
 
-def _record_backup_on_nodes(cluster: Cluster, screen: Screen) -> None:
+def _record_backup_on_nodes(cluster: Cluster, screen: CommandOutput) -> None:
     """Record the backup on all nodes, for monitoring. The backup is valid even if this fails."""
-    for node in cluster.reachable:
+    for node in cluster.reachable_nodes:
         try:
             node.connection.call("CLUSTER", "MARKBACKUP")
         except AdminError as failure:
@@ -129,7 +129,7 @@ def _back_up_to_location(
     location: BackupLocation,
     directory: str,
     max_pause_s: float,
-    screen: Screen,
+    screen: CommandOutput,
 ) -> list[Json]:
     if not isinstance(location, Bucket):
         path = location.path / directory
@@ -137,11 +137,11 @@ def _back_up_to_location(
         try:
             return _back_up_to_directory(cluster_snapshot, path, max_pause_s, screen)
         finally:
-            if directory and not location.names(directory):
+            if directory and not location.list_entries(directory):
                 path.rmdir()
     with tempfile.TemporaryDirectory(prefix="clustrio-backup-") as staging:
         files = _back_up_to_directory(cluster_snapshot, Path(staging), max_pause_s, screen)
-        paths = [*Path(staging).glob("*.rdb"), Path(staging) / NODES_FILE]
+        paths = [*Path(staging).glob("*.rdb"), Path(staging) / MANIFEST_FILE_NAME]
         with screen.progress_bar("uploading", len(paths)) as advance:
             for path in paths:
                 location.upload(path, directory)
@@ -150,24 +150,27 @@ def _back_up_to_location(
 
 
 def _back_up_to_directory(
-    cluster_snapshot: SnapshotCoordinator, directory: Path, max_pause_s: float, screen: Screen
+    cluster_snapshot: SnapshotCoordinator,
+    directory: Path,
+    max_pause_s: float,
+    screen: CommandOutput,
 ) -> list[Json]:
     paths: dict[SnapshotTransfer, Path] = {}
     try:
         with (
-            cluster_snapshot.snapshots(max_pause_s) as transfers,
+            cluster_snapshot.start_snapshots(max_pause_s) as transfers,
             screen.progress_bar("saving", 0) as advance,
         ):
             cluster_id = _maybe_cluster_id(transfers[0].owner, screen)
             for transfer in transfers:
-                host, port = transfer.source.line.address
+                host, port = transfer.source.nodes_line.address
                 # On Windows, a file name can't contain the colons of an IPv6 address.
                 name = f"redis-node-{host.replace(':', '_')}-{port}-{transfer.owner.node_id}.rdb"
                 paths[transfer] = directory / name
 
             def save(transfer: SnapshotTransfer) -> None:
                 with _partial_path(paths[transfer]).open("wb") as file:
-                    for chunk in transfer.pieces():
+                    for chunk in transfer.rdb_chunks():
                         file.write(chunk)
                         advance(len(chunk), "bytes")
 
@@ -177,7 +180,7 @@ def _back_up_to_directory(
             _manifest_entry(each.owner, cluster_snapshot.cluster, cluster_id, path, keys)
             for (each, path), keys in zip(paths.items(), counts, strict=True)
         ]
-        _refuse_to_overwrite_keys(directory, summarize_manifest(files))
+        _check_backup_replaceable(directory, summarize_manifest(files))
         _finalize_files(directory, [*paths.values()], files)
     finally:
         for path in paths.values():
@@ -192,14 +195,14 @@ def _back_up_to_directory(
     return files
 
 
-def _maybe_cluster_id(node: Member, screen: Screen) -> str | None:
+def _maybe_cluster_id(node: Member, screen: CommandOutput) -> str | None:
     """Return the cluster ID, or None if it can't be read or `cluster-join` isn't used.
 
     Without a cluster ID, the node IDs identify the cluster. Raise AdminError if the cluster is
     waiting for a restore.
     """
     try:
-        plan = maybe_plan(node.connection)
+        plan = maybe_read_cluster_plan(node.connection)
     except ReplyError as failure:
         screen.print_progress(f"could not record the cluster ID: {failure.text}")
         return None
@@ -209,9 +212,9 @@ def _maybe_cluster_id(node: Member, screen: Screen) -> str | None:
     return None if plan is None else plan.cluster_id
 
 
-def _refuse_to_overwrite_keys(directory: Path, new: BackupSummary) -> None:
+def _check_backup_replaceable(directory: Path, new: BackupSummary) -> None:
     old = read_backup_summary(Directory(directory), "")
-    if old is not None and old.key_count and not new.supersedes(old):
+    if old is not None and old.key_count and not new.can_replace_older(old):
         raise AdminError(
             f"the backup in {directory} has {format_count(old.key_count, 'key')}, and would be "
             "overwritten by a backup of another cluster, or by one with fewer than half as many "
@@ -224,9 +227,9 @@ def _partial_path(path: Path) -> Path:
     return path.with_name(path.name + PARTIAL_SUFFIX)
 
 
-def _verify_and_count_keys(path: Path, owner: Member, screen: Screen) -> int:
+def _verify_and_count_keys(path: Path, owner: Member, screen: CommandOutput) -> int:
     """Verify a file by parsing it as `restore` would, and return its number of keys."""
-    snapshot = RdbFile(_partial_path(path), owner.line.slots)
+    snapshot = RdbFile(_partial_path(path), owner.nodes_line.slots)
     with screen.progress_bar(f"verifying {owner.name}", snapshot.path.stat().st_size) as advance:
         return sum(map(len, snapshot.keys(advance)))
 
@@ -238,10 +241,10 @@ def _manifest_entry(
         "name": str(owner.node_id),
         "replicas": [str(node.node_id) for node in cluster.replicas_of(owner)],
         "cluster_id": cluster_id,
-        "host": owner.line.address.host,
-        "port": owner.line.address.port,
-        "slots": [list(pair) for pair in owner.line.slots.ranges()],
-        "slots_count": len(owner.line.slots),
+        "host": owner.nodes_line.address.host,
+        "port": owner.nodes_line.address.port,
+        "slots": [list(pair) for pair in owner.nodes_line.slots.ranges()],
+        "slots_count": len(owner.nodes_line.slots),
         "file": path.name,
         "bytes": _partial_path(path).stat().st_size,
         "sha256": checksum(_partial_path(path)),
@@ -256,7 +259,7 @@ def _finalize_files(directory: Path, paths: Sequence[Path], files: Sequence[Json
     """
     for path in paths:
         _fsync_file(_partial_path(path))
-    nodes = directory / NODES_FILE
+    nodes = directory / MANIFEST_FILE_NAME
     _partial_path(nodes).write_text(json.dumps(files, indent=1) + "\n", encoding="utf-8")
     _fsync_file(_partial_path(nodes))
     for path in (*paths, nodes):

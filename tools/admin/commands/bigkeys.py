@@ -11,7 +11,7 @@ from attrs import define
 from ...common.wire import Argument
 from ..options import add_address_argument, add_scan_options, open_cluster
 from ..scanning import TopKeys, scan_primaries
-from ..screen import CommandResult, Json, Screen, format_count, format_size
+from ..screen import CommandOutput, CommandResult, Json, format_count, format_size
 from ..topology import Member
 
 #: Maps each type to the command that returns a value's length, and the unit of that length.
@@ -25,7 +25,7 @@ LENGTH_COMMANDS: Final = {
 }
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
     add_scan_options(parser, 5, "number of keys to list for each type")
     parser.add_argument(
@@ -38,16 +38,16 @@ class _TypeStats:
     """Totals for one type."""
 
     biggest: TopKeys
-    keys: int = 0
-    total: int = 0
+    key_count: int = 0
+    total_size: int = 0
 
     def add(self, amount: int, key: bytes, node_name: str) -> None:
-        self.keys += 1
-        self.total += amount
+        self.key_count += 1
+        self.total_size += amount
         self.biggest.add(amount, key, node_name)
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     stats_by_type: dict[bytes, _TypeStats] = {}
     with open_cluster(options) as cluster:
         for node, keys in scan_primaries(
@@ -60,23 +60,24 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
         unit = "byte" if options.memory else LENGTH_COMMANDS.get(name, ("", "byte"))[1]
         ordered = stats.biggest.highest_first()
         screen.print_result(
-            f"{type_name}: {format_count(stats.keys, 'key')}, {_format_amount(stats.total, unit)}, "
-            f"{stats.total / stats.keys:,.1f} on average",
+            f"{type_name}: {format_count(stats.key_count, 'key')}, "
+            f"{_format_amount(stats.total_size, unit)}, {stats.total_size / stats.key_count:,.1f} "
+            "on average",
             "bold",
         )
         for amount, key, node_name in ordered:
             text = key.decode(errors="backslashreplace")
             screen.print_result(f"  {_format_amount(amount, unit):>16}  {text}  ({node_name})")
         documents[type_name] = {
-            "keys": stats.keys,
-            "total": stats.total,
+            "keys": stats.key_count,
+            "total": stats.total_size,
             "unit": unit,
             "biggest": [
                 {"key": key.decode(errors="backslashreplace"), "size": amount, "node": node_name}
                 for amount, key, node_name in ordered
             ],
         }
-    total = sum(stats.keys for stats in stats_by_type.values())
+    total = sum(stats.key_count for stats in stats_by_type.values())
     screen.print_result(f"{format_count(total, 'key')} seen")
     return CommandResult(True, {"keys": total, "types": documents})
 
@@ -91,7 +92,7 @@ def _measure_keys(
     stats_by_type: dict[bytes, _TypeStats],
     options: argparse.Namespace,
 ) -> None:
-    types = node.connection.replies([("TYPE", key) for key in keys])
+    types = node.connection.call_pipeline([("TYPE", key) for key in keys])
     commands: list[tuple[Argument, ...]] = []
     measured: list[tuple[bytes, bytes]] = []
     for key, name in zip(keys, types, strict=True):
@@ -103,7 +104,7 @@ def _measure_keys(
         else:
             commands.append((LENGTH_COMMANDS[name][0], key))
         measured.append((key, name))
-    for (key, name), amount in zip(measured, node.connection.replies(commands), strict=True):
+    for (key, name), amount in zip(measured, node.connection.call_pipeline(commands), strict=True):
         if isinstance(amount, int):
             stats = stats_by_type.get(name)
             if stats is None:

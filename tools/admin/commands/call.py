@@ -11,11 +11,11 @@ import hiredis
 from ...common.wire import Reply
 from ..failures import AdminError
 from ..options import parse_connection_options, seed_address
-from ..screen import CommandResult, Json, Screen
+from ..screen import CommandOutput, CommandResult, Json
 from ..topology import Cluster, Member
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "address",
         nargs="?",
@@ -42,7 +42,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     args: list[str] = options.words
     if options.address and ":" not in options.address:
         # The address was omitted: addresses contain a colon, and command names never do.

@@ -14,17 +14,17 @@ from ..diagnosis import (
     active_migrations,
     find_problems,
     format_slot_ranges,
-    maybe_plan,
+    maybe_read_cluster_plan,
     read_durable_shards,
 )
 from ..failures import ReplyError
 from ..options import add_address_argument, open_cluster
-from ..screen import CommandResult, Json, Screen, format_count
-from ..settings import find_differences, read_shared_items
+from ..screen import CommandOutput, CommandResult, Json, format_count
+from ..settings import find_differences, read_cluster_wide_config
 from ..topology import Cluster
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
     parser.add_argument(
         "--search-multiple-owners",
@@ -35,7 +35,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     with open_cluster(options) as cluster:
         shards = read_durable_shards(cluster)
         problems = find_problems(cluster, shards, with_stray_keys=options.searches)
@@ -44,7 +44,7 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
         _add_plan_problems(cluster, problems, advice)
         _add_acl_and_function_problems(cluster, problems, advice)
     covered = 16_384 - len(cluster.uncovered_slots())
-    primaries = [node for node in cluster.primaries if node.is_reachable or node.line.slots]
+    primaries = [node for node in cluster.primaries if node.is_reachable or node.nodes_line.slots]
     screen.print_result(
         f"{format_count(len(primaries), 'primary')} and "
         f"{format_count(len(cluster.replicas), 'replica')}, {covered:,} of 16,384 slots covered"
@@ -86,11 +86,11 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
 
 def _add_plan_problems(cluster: Cluster, problems: list[Problem], advice: list[Problem]) -> None:
     """Report a self-managing cluster's unfinished plan as a problem, and its warnings as advice."""
-    plan = maybe_plan(cluster.reachable[0].connection)
+    plan = maybe_read_cluster_plan(cluster.reachable_nodes[0].connection)
     if plan is None:
         return
     if plan.is_pending:
-        steps = f"follow the progress with: {cluster.command('shape', '--wait')}"
+        steps = f"follow the progress with: {cluster.hint_command_line('shape', '--wait')}"
         problems.append(Problem("plan", f"{plan.state}: {plan.reason}", hint=steps))
     if plan.awaits_restore:
         steps = "restore a backup, or send CLUSTER RESTORE END to start with an empty cluster"
@@ -102,7 +102,7 @@ def _add_plan_problems(cluster: Cluster, problems: list[Problem], advice: list[P
     restore = (
         "on that node, list the keys with 'clustrio dump FILE', and delete the file if they aren't "
         "needed, or add those that the cluster doesn't have: "
-        f"{cluster.command('restore', 'FILE', '--skip-existing')}"
+        f"{cluster.hint_command_line('restore', 'FILE', '--skip-existing')}"
     )
     advice += [
         Problem("plan", text, hint=restore if SET_ASIDE_WARNING in text else steps)
@@ -117,10 +117,10 @@ def _add_acl_and_function_problems(
     """Report users and functions that differ between nodes, as they cause errors for clients."""
     # Only compare the functions of slot owners. Replicas inherit them from their primary, and a
     # spare node receives them along with its first slots.
-    owners = [node for node in cluster.reachable if node.line.slots]
-    for kind, nodes in (("user", cluster.reachable), ("function", owners)):
+    owners = [node for node in cluster.reachable_nodes if node.nodes_line.slots]
+    for kind, nodes in (("user", cluster.reachable_nodes), ("function", owners)):
         try:
-            found = {node.name: read_shared_items(node.connection, [kind]) for node in nodes}
+            found = {node.name: read_cluster_wide_config(node.connection, [kind]) for node in nodes}
         except ReplyError as failure:
             text = f"{kind}s were not compared: {failure.text}"
             steps = "run the check as a user who may run ACL LIST and FUNCTION LIST"
@@ -136,7 +136,7 @@ def _add_acl_and_function_problems(
         if different:
             names = sorted({each.name for some in different.values() for each in some})
             text = f"not the same on all nodes: {', '.join(names)} (see {', '.join(different)})"
-            steps = f"compare them with: {cluster.command('diff', '--only', kind)}"
+            steps = f"compare them with: {cluster.hint_command_line('diff', '--only', kind)}"
             problems.append(Problem(f"{kind}s", text, tuple(different), hint=steps))
 
 
@@ -159,5 +159,5 @@ def node_role_fields(cluster: Cluster) -> dict[str, Json]:
 def _fix_hint(cluster: Cluster, problems: list[Problem]) -> str:
     """Return the suggested next step for the most serious of these problems."""
     if {"open", "uncovered", "disputed", "stray-keys"} & {problem.kind for problem in problems}:
-        return f"repair it with: {cluster.command('fix')}"
+        return f"repair it with: {cluster.hint_command_line('fix')}"
     return "wait a few seconds for the nodes to agree, then check again"

@@ -26,7 +26,7 @@ from ..joining import (
     wait_until_replica_in_sync,
 )
 from ..options import add_confirmation_options, non_negative_int, parse_connection_options
-from ..screen import CommandResult, Json, Screen, format_count
+from ..screen import CommandOutput, CommandResult, Json, format_count
 from ..topology import Cluster, read_cluster_nodes
 from ..waiting import wait_for_agreement, wait_until
 
@@ -34,7 +34,7 @@ from ..waiting import wait_for_agreement, wait_until
 _MIN_PRIMARIES_FOR_FAILOVER = 3
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("address", nargs="+", metavar="HOST:PORT", help="the empty nodes")
     parser.add_argument(
         "--replicas",
@@ -54,13 +54,13 @@ class _CreateContext:
     plan: CreatePlan
     nodes: Mapping[Address, JoinCandidate]
     options: argparse.Namespace
-    screen: Screen
+    screen: CommandOutput
 
-    def of(self, address: Address) -> JoinCandidate:
+    def node_at(self, address: Address) -> JoinCandidate:
         return self.nodes[address]
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     addresses = [parse_address(arg) for arg in options.address]
     if len(set(addresses)) < len(addresses):
         raise UsageError("an address is given twice")
@@ -107,12 +107,12 @@ def _check_candidate(
     if own.is_replica:
         primary = lines[own.primary_id].address if own.primary_id in lines else None
         fits = PlannedReplica(connection.address, primary) in plan.replicas if primary else False
-    if is_partly_configured and fits and not is_complete and not connection.number("DBSIZE"):
+    if is_partly_configured and fits and not is_complete and not connection.call_for_int("DBSIZE"):
         return JoinCandidate(connection, own.node_id, own.bus_port)
     return require_empty(connection)
 
 
-def _print_plan(plan: CreatePlan, screen: Screen, *, elects_within_shard: bool) -> None:
+def _print_plan(plan: CreatePlan, screen: CommandOutput, *, elects_within_shard: bool) -> None:
     for primary in plan.primaries:
         address_text = str(primary.address)
         screen.print_result(
@@ -121,7 +121,7 @@ def _print_plan(plan: CreatePlan, screen: Screen, *, elects_within_shard: bool) 
         for replica in plan.replicas:
             if replica.primary == primary.address:
                 screen.print_result(f"  replica {replica.address}")
-    if plan.score:
+    if plan.placement_penalty:
         screen.print_result(
             "some replicas share a zone or a host with their primary or each other", "yellow"
         )
@@ -142,7 +142,7 @@ def _plan_to_json(plan: CreatePlan) -> dict[str, Json]:
             for p in plan.primaries
         ],
         "replicas": [{"address": str(r.address), "primary": str(r.primary)} for r in plan.replicas],
-        "anti_affinity_score": plan.score,
+        "anti_affinity_score": plan.placement_penalty,
     }
 
 
@@ -151,10 +151,10 @@ def _create_cluster(run: _CreateContext) -> float:
     steps = len(run.nodes) * 3
     with run.screen.progress_bar("creating", steps) as advance:
         for index, address in enumerate(run.nodes):
-            _set_epoch(run.of(address), index + 1)
+            _set_epoch(run.node_at(address), index + 1)
             advance(1, "epochs")
         for primary in run.plan.primaries:
-            candidate = run.of(primary.address)
+            candidate = run.node_at(primary.address)
             planned_slots = SlotSet.of_ranges([(primary.first_slot, primary.last_slot)])
             if myself_line(read_cluster_nodes(candidate.connection)).slots != planned_slots:
                 _add_slots(candidate.connection, planned_slots)
@@ -168,11 +168,11 @@ def _create_cluster(run: _CreateContext) -> float:
             connections, node_ids, run.options.timeout, run.screen
         )
         for replica in run.plan.replicas:
-            primary_id = run.of(replica.primary).node_id
-            run.of(replica.address).connection.call("CLUSTER", "REPLICATE", primary_id)
+            primary_id = run.node_at(replica.primary).node_id
+            run.node_at(replica.address).connection.call("CLUSTER", "REPLICATE", primary_id)
         for replica in run.plan.replicas:
-            candidate = run.of(replica.address)
-            primary_id = run.of(replica.primary).node_id
+            candidate = run.node_at(replica.address)
+            primary_id = run.node_at(replica.primary).node_id
             seconds += wait_until_replica_in_sync(
                 candidate.connection, primary_id, run.options.timeout, run.screen
             )
@@ -181,11 +181,11 @@ def _create_cluster(run: _CreateContext) -> float:
 
 
 def _wait_until_serving(first: JoinCandidate, run: _CreateContext) -> float:
-    with Cluster(first.connection.address, first.connection.access) as cluster:
+    with Cluster(first.connection.address, first.connection.connection_options) as cluster:
         seconds = wait_for_agreement(cluster, run.options.timeout, run.screen)
 
         def complaint() -> str:
-            for node in cluster.reachable:
+            for node in cluster.reachable_nodes:
                 if "cluster_state:ok" not in node.connection.call_str("CLUSTER", "INFO"):
                     return f"{node.name} reports cluster_state:fail"
             for shard in read_durable_shards(cluster):
@@ -198,7 +198,7 @@ def _wait_until_serving(first: JoinCandidate, run: _CreateContext) -> float:
             "the cluster is ready",
             run.options.timeout,
             run.screen,
-            f"find the cause with: {cluster.command('check')}",
+            f"find the cause with: {cluster.hint_command_line('check')}",
         )
 
 

@@ -21,13 +21,13 @@ from ..options import (
     parse_seed_and_node,
 )
 from ..repairing import finish_interrupted_migrations
-from ..screen import CommandResult, Json, Screen, format_count
+from ..screen import CommandOutput, CommandResult, Json, format_count
 from ..topology import Cluster, Member
 from ..waiting import wait_for_agreement, wait_until
 from .forget import forget_on_all_nodes
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.usage = "%(prog)s [HOST:PORT] NODE [options]"
     parser.add_argument(
         "address",
@@ -46,16 +46,16 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_slot_move_options(parser)
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     seed, node_ref = parse_seed_and_node(options.address)
     with Cluster(seed, parse_connection_options(options)) as cluster:
         node = cluster.find(node_ref)
         others = [each for each in cluster.nodes if each is not node]
         if not others:
             raise AdminError(f"{node.name} is the only node", "shut it down instead")
-        if cluster.seed == node.line.address:
+        if cluster.seed == node.nodes_line.address:
             # Switch to another seed, because this node is about to leave the cluster.
-            cluster.seed = next((n for n in others if n.is_reachable), node).line.address
+            cluster.seed = next((n for n in others if n.is_reachable), node).nodes_line.address
         replicas = cluster.replicas_of(node)
         fields: dict[str, Json] = {
             "dry_run": options.dry_run,
@@ -80,11 +80,11 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
 
 
 def _drain_slots(
-    cluster: Cluster, node: Member, options: argparse.Namespace, screen: Screen
+    cluster: Cluster, node: Member, options: argparse.Namespace, screen: CommandOutput
 ) -> tuple[MoveStatistics, Json]:
-    if not node.is_primary or not node.line.slots:
+    if not node.is_primary or not node.nodes_line.slots:
         return MoveStatistics(), []
-    slot_count = len(node.line.slots)
+    slot_count = len(node.nodes_line.slots)
     if not node.is_reachable:
         raise AdminError(
             f"{node.name} owns {format_count(slot_count, 'slot')} and does not answer",
@@ -106,12 +106,12 @@ def _drain_slots(
 
 
 def _reassign_replicas(
-    cluster: Cluster, node: Member, replicas: list[Member], timeout_s: float, screen: Screen
+    cluster: Cluster, node: Member, replicas: list[Member], timeout_s: float, screen: CommandOutput
 ) -> None:
     """Reassign the node's replicas to the primaries that have the fewest replicas."""
     cluster.refresh()
     candidates = [
-        each for each in cluster.primaries if each.node_id != node.node_id and each.line.slots
+        each for each in cluster.primaries if each.node_id != node.node_id and each.nodes_line.slots
     ]
     for replica in replicas:
         if not replica.is_reachable or not candidates:
@@ -143,7 +143,7 @@ def _try_cluster_command(node: Member, *args: str) -> str:
     return ""
 
 
-def _reset_node(node: Member, timeout_s: float, screen: Screen) -> None:
+def _reset_node(node: Member, timeout_s: float, screen: CommandOutput) -> None:
     """Reset the node, retrying while it is busy.
 
     A primary that loses its last slot becomes a replica, and stays busy until it has loaded its new

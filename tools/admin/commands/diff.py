@@ -8,12 +8,12 @@ from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 
 from ..options import add_address_argument, parse_connection_options, seed_address
-from ..screen import CommandResult, Json, Screen
-from ..settings import ITEM_KINDS, Difference, find_differences, read_shared_items
+from ..screen import CommandOutput, CommandResult, Json
+from ..settings import COMPARED_KINDS, Difference, find_differences, read_cluster_wide_config
 from ..topology import Cluster, Member, require_reachable
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
     add_comparison_options(parser)
 
@@ -28,19 +28,21 @@ def add_comparison_options(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--only",
-        choices=ITEM_KINDS,
+        choices=COMPARED_KINDS,
         action="append",
         help="compare only this category; can be repeated",
     )
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     with Cluster(seed_address(options.address), parse_connection_options(options)) as cluster:
         reference, found = compare(cluster, options)
     show_differences(screen, reference, found)
     if found:
         only = [arg for kind in options.only or () for arg in ("--only", kind)]
-        screen.print_progress(f"next: {cluster.command('sync', '--from', reference.name, *only)}")
+        screen.print_progress(
+            f"next: {cluster.hint_command_line('sync', '--from', reference.name, *only)}"
+        )
     return CommandResult(not found, json_fields(reference, found))
 
 
@@ -50,16 +52,16 @@ def compare(
     """Return the reference node, and the differences of each node that doesn't match it."""
     require_reachable(cluster.nodes, "for the comparison")
     reference = cluster.find(options.reference) if options.reference else cluster.primaries[0]
-    kinds = options.only or ITEM_KINDS
+    kinds = options.only or COMPARED_KINDS
 
     def compare_node(node: Member) -> list[Difference]:
         # Replicas inherit their functions from their primary, so don't compare those.
         own = [kind for kind in kinds if kind != "function" or node.is_primary]
         return find_differences(
-            {kind: expected[kind] for kind in own}, read_shared_items(node.connection, own)
+            {kind: expected[kind] for kind in own}, read_cluster_wide_config(node.connection, own)
         )
 
-    expected = read_shared_items(reference.connection, kinds)
+    expected = read_cluster_wide_config(reference.connection, kinds)
     others = [node for node in cluster.nodes if node is not reference]
     with ThreadPoolExecutor(16) as pool:
         found = dict(zip(others, pool.map(compare_node, others), strict=True))
@@ -67,7 +69,7 @@ def compare(
 
 
 def show_differences(
-    screen: Screen, reference: Member, found: Mapping[Member, list[Difference]]
+    screen: CommandOutput, reference: Member, found: Mapping[Member, list[Difference]]
 ) -> None:
     """Print a table of all differences."""
     if not found:
@@ -80,8 +82,8 @@ def show_differences(
                 node.name,
                 each.kind,
                 each.name,
-                each.format_value(each.wanted),
-                each.format_value(each.found),
+                each.format_value(each.reference_value),
+                each.format_value(each.node_value),
             )
             for node, different in found.items()
             for each in different
@@ -96,8 +98,10 @@ def json_fields(reference: Member, found: Mapping[Member, list[Difference]]) -> 
             "node": node.name,
             "kind": each.kind,
             "name": each.name,
-            "expected": None if each.wanted is None else each.format_value(each.wanted),
-            "found": None if each.found is None else each.format_value(each.found),
+            "expected": None
+            if each.reference_value is None
+            else each.format_value(each.reference_value),
+            "found": None if each.node_value is None else each.format_value(each.node_value),
         }
         for node, different in found.items()
         for each in different

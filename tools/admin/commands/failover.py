@@ -13,16 +13,16 @@ from ....node.client.nodes import myself_line
 from ..failures import AdminError, UsageError
 from ..options import (
     add_confirmation_options,
-    command_line_with,
+    command_line_with_options,
     parse_connection_options,
     seed_address,
 )
-from ..screen import CommandResult, Json, Screen
+from ..screen import CommandOutput, CommandResult, Json
 from ..topology import Cluster, Member, read_cluster_nodes
 from ..waiting import wait_for_agreement, wait_until
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "address", nargs="*", metavar="HOST:PORT", help="the replica, or any node of the cluster"
     )
@@ -52,13 +52,13 @@ class _Failover:
     primary_id: str
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     if options.everyone and options.node:
         raise UsageError("--all-primaries and --node are mutually exclusive")
     *seeds, last = options.address or [""]
     if seeds and not (options.everyone or options.node or last.isdecimal()):
         # Otherwise, the shard that fails over would depend on which address answers first.
-        command = command_line_with(options, address=seeds, node=last)
+        command = command_line_with_options(options, address=seeds, node=last)
         raise UsageError(f"several addresses are ambiguous; choose the node with --node: {command}")
     done: list[Json] = []
     with Cluster(seed_address(options.address), parse_connection_options(options)) as cluster:
@@ -86,32 +86,34 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
 
 
 def _plan_failovers(
-    cluster: Cluster, options: argparse.Namespace, screen: Screen
+    cluster: Cluster, options: argparse.Namespace, screen: CommandOutput
 ) -> list[_Failover]:
     if options.everyone:
         found = []
         for primary in cluster.primaries:
-            if primary.line.slots and cluster.replicas_of(primary):
+            if primary.nodes_line.slots and cluster.replicas_of(primary):
                 found.append(
                     _Failover(_best_replica(cluster, primary), primary.name, primary.node_id)
                 )
-            elif primary.line.slots:
+            elif primary.nodes_line.slots:
                 screen.print_progress(f"  {primary.name} has no replica and is skipped")
         if not found:
             first = next(iter(cluster.primaries), None)
             raise AdminError(
-                "no primary has a replica", f"add one: {cluster.add_node_command(first)}"
+                "no primary has a replica", f"add one: {cluster.add_node_command_line(first)}"
             )
         return found
     if options.node:
         node = cluster.find(options.node)
     else:
-        node = next((n for n in cluster.nodes if n.line.address == cluster.seed), cluster.nodes[0])
+        node = next(
+            (n for n in cluster.nodes if n.nodes_line.address == cluster.seed), cluster.nodes[0]
+        )
     if node.is_primary:
         return [_Failover(_best_replica(cluster, node), node.name, node.node_id)]
-    if node.failure is not None:
-        raise node.failure
-    primary_id = node.line.primary_id or ""
+    if node.query_error is not None:
+        raise node.query_error
+    primary_id = node.nodes_line.primary_id or ""
     names = [each.name for each in cluster.nodes if each.node_id == primary_id]
     return [_Failover(node, names[0] if names else primary_id[:8], primary_id)]
 
@@ -122,7 +124,7 @@ def _best_replica(cluster: Cluster, primary: Member) -> Member:
     if not replicas:
         raise AdminError(
             f"{primary.name} has no replica that is reachable",
-            f"add one: {cluster.add_node_command(primary)}",
+            f"add one: {cluster.add_node_command_line(primary)}",
         )
     return max(replicas, key=_replication_offset)
 
@@ -133,7 +135,7 @@ def _replication_offset(node: Member) -> int:
 
 
 def _promote(
-    cluster: Cluster, failover: _Failover, options: argparse.Namespace, screen: Screen
+    cluster: Cluster, failover: _Failover, options: argparse.Namespace, screen: CommandOutput
 ) -> float:
     args = ["TAKEOVER"] if options.takeover else ["FORCE"] if options.force else []
     started_s = time.monotonic()
@@ -166,7 +168,7 @@ def _promote(
 
 
 def _wait_for_old_primary_sync(
-    cluster: Cluster, failover: _Failover, options: argparse.Namespace, screen: Screen
+    cluster: Cluster, failover: _Failover, options: argparse.Namespace, screen: CommandOutput
 ) -> None:
     """Wait until the old primary is in sync, so that no shard is left without a replica."""
     old = next((node for node in cluster.nodes if node.node_id == failover.primary_id), None)

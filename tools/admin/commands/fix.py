@@ -17,14 +17,14 @@ from ..options import (
     parse_move_options,
 )
 from ..repairing import Repairer, describe_action, plan_repairs, summarize_repairs
-from ..screen import CommandResult, Json, Screen, format_count
+from ..screen import CommandOutput, CommandResult, Json, format_count
 from ..topology import Cluster
 from ..waiting import wait_for_agreement
 
 _GOSSIP_WAIT_S = 3.0
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
     parser.add_argument(
         "--no-search",
@@ -53,7 +53,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_slot_move_options(parser)
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     with open_cluster(options) as cluster:
         _wait_for_gossip(cluster, screen, min(_GOSSIP_WAIT_S, options.timeout))
         plan = plan_repairs(
@@ -74,7 +74,7 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
             )
             mover = SlotMover(cluster, parse_move_options(options), screen)
             Repairer(cluster, mover, screen).execute(plan.repairs)
-            moved_keys = mover.moved.keys
+            moved_keys = mover.stats.keys
             wait_for_agreement(cluster, options.timeout, screen)
         elif options.dry_run:
             for text in steps:
@@ -95,7 +95,7 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
         "repairs": [
             {
                 "slot": repair.slot,
-                "case": repair.case.name.lower().replace("_", "-"),
+                "case": repair.problem.name.lower().replace("_", "-"),
                 "owner": repair.owner_id,
             }
             for repair in plan.repairs
@@ -107,7 +107,7 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
     return CommandResult(is_ok, fields)
 
 
-def _wait_for_gossip(cluster: Cluster, screen: Screen, timeout_s: float) -> None:
+def _wait_for_gossip(cluster: Cluster, screen: CommandOutput, timeout_s: float) -> None:
     """Wait briefly, because gossip may resolve some disagreements without a repair."""
     try:
         wait_for_agreement(cluster, timeout_s, screen)

@@ -13,23 +13,23 @@ from typing import Final
 from ..failures import AdminError
 from ..options import add_address_argument, add_scan_options, open_cluster
 from ..scanning import TopKeys, scan_primaries
-from ..screen import CommandResult, Json, Screen, format_count
+from ..screen import CommandOutput, CommandResult, Json, format_count
 from ..topology import Cluster, Member
 
 _HOTKEY_LINE: Final = re.compile(r"^hotkey_\d+:share=([0-9.]+),key=(.*)$", re.MULTILINE)
-_SHARE_SCALE: Final = 10_000
+_SHARE_TO_BASIS_POINTS: Final = 10_000
 _EVICTION_SETTINGS: Final = ("maxmemory", "maxmemory-policy")
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
     add_scan_options(parser, 20, "number of keys to list")
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     """Use INFO hotkeys if all primaries support it; otherwise scan the keys' LFU counters."""
     with open_cluster(options) as cluster:
-        nodes = [node for node in cluster.primaries if node.line.slots and node.is_reachable]
+        nodes = [node for node in cluster.primaries if node.nodes_line.slots and node.is_reachable]
         texts = [node.connection.call_str("INFO", "hotkeys") for node in nodes]
         if texts and all("# Hotkeys" in text for text in texts):
             return _report_from_info(nodes, texts, options.top, screen)
@@ -44,18 +44,18 @@ def parse_hotkeys_info(text: str) -> Iterator[tuple[float, bytes]]:
 
 
 def _report_from_info(
-    nodes: Sequence[Member], texts: Sequence[str], top: int, screen: Screen
+    nodes: Sequence[Member], texts: Sequence[str], top: int, screen: CommandOutput
 ) -> CommandResult:
     hottest = TopKeys(top)
     for node, text in zip(nodes, texts, strict=True):
         for share, key in parse_hotkeys_info(text):
-            hottest.add(round(share * _SHARE_SCALE), key, node.name)
+            hottest.add(round(share * _SHARE_TO_BASIS_POINTS), key, node.name)
     rows: list[Json] = []
     found = hottest.highest_first()
     heading = "each key's share of its node's recent requests"
     screen.print_result(heading if found else "no hot keys found", "bold")
     for units, key, node_name in found:
-        share = units / _SHARE_SCALE
+        share = units / _SHARE_TO_BASIS_POINTS
         shown = key.decode(errors="backslashreplace")
         screen.print_result(f"{share:>6.1%}  {shown}  ({node_name})")
         rows.append({"key": shown, "share": share, "counter": None, "node": node_name})
@@ -71,7 +71,9 @@ def _lfu_required_error(node: Member) -> AdminError:
             "policy, it will delete keys when it is full. "
         )
     change = ("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu")
-    command = node.connection.access.command("call", node.line.address, *change)
+    command = node.connection.connection_options.hint_command_line(
+        "call", node.nodes_line.address, *change
+    )
     return AdminError(
         f"{node.name} does not track key access frequency",
         f"{warning}temporarily set maxmemory-policy to allkeys-lfu or volatile-lfu: {command}",
@@ -79,14 +81,14 @@ def _lfu_required_error(node: Member) -> AdminError:
 
 
 def _report_from_lfu_scan(
-    cluster: Cluster, options: argparse.Namespace, screen: Screen
+    cluster: Cluster, options: argparse.Namespace, screen: CommandOutput
 ) -> CommandResult:
     hottest = TopKeys(options.top)
     seen = 0
     for node, keys in scan_primaries(
         cluster, screen, "scanning", batch_size=options.batch_size, pause_s=options.pause
     ):
-        replies = node.connection.replies([("OBJECT", "FREQ", key) for key in keys])
+        replies = node.connection.call_pipeline([("OBJECT", "FREQ", key) for key in keys])
         for key, reply in zip(keys, replies, strict=True):
             if isinstance(reply, Exception) and "LFU" in str(reply):
                 raise _lfu_required_error(node)

@@ -29,13 +29,13 @@ from ..options import (
     open_cluster,
     tls_settings,
 )
-from ..screen import CommandResult, Screen, format_count
+from ..screen import CommandOutput, CommandResult, format_count
 from ..topology import Cluster, Member, require_reachable
 
 _MAX_KEYS_SHOWN = 10
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
     parser.add_argument(
         "--from",
@@ -105,18 +105,21 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_confirmation_options(parser)
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     if options.follow or options.finish or options.verify or options.force:
         return live_import.run(options, screen)
     if not options.source:
         raise UsageError("--from is required, except with --finish")
-    with open_cluster(options) as cluster, _connect_to_source(options, cluster.access) as source:
+    with (
+        open_cluster(options) as cluster,
+        _connect_to_source(options, cluster.connection_options) as source,
+    ):
         require_reachable(cluster.primaries, "to receive keys")
         missing = cluster.uncovered_slots()
         if missing:
             raise AdminError(
                 f"{len(missing)} slots have no owner",
-                f"repair them first: {cluster.command('fix')}",
+                f"repair them first: {cluster.hint_command_line('fix')}",
             )
         if source.info("cluster").get("cluster_enabled") == "1":
             raise AdminError(
@@ -125,10 +128,10 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
             )
         if options.from_db:
             source.call("SELECT", options.from_db)
-        total = source.number("DBSIZE")
+        total = source.call_for_int("DBSIZE")
         verb = "copied" if options.copy else "moved"
         screen.print_result(f"{format_count(total, 'key')} will be {verb} from {source.address}")
-        if cluster.access.password:
+        if cluster.connection_options.password:
             screen.warn(
                 "the source will receive the cluster's password, because it sends the keys itself; "
                 "if you don't trust the source, use --follow instead"
@@ -138,24 +141,25 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
             screen.confirm("continue?", assume_yes=options.yes)
             with screen.progress_bar("importing", total) as advance:
                 for keys in source.scan(options.pipeline):
-                    importer.take(keys)
+                    importer.import_batch(keys)
                     advance(len(keys), "")
     if not options.dry_run:
         screen.print_result(f"{format_count(importer.imported_count, 'key')} {verb}", "green")
-    for key in importer.busy[:_MAX_KEYS_SHOWN]:
+    for key in importer.conflicting_keys[:_MAX_KEYS_SHOWN]:
         screen.print_result(f"  the cluster already has {key!r}", "red")
-    if importer.busy:
+    if importer.conflicting_keys:
         screen.print_result(
-            f"{format_count(len(importer.busy), 'key')} skipped; use --replace to overwrite them"
+            f"{format_count(len(importer.conflicting_keys), 'key')} skipped; use --replace to "
+            "overwrite them"
         )
     fields = {
         "dry_run": options.dry_run,
         "source": str(source.address),
         "source_keys": total,
         "keys": importer.imported_count,
-        "skipped_keys": importer.busy,
+        "skipped_keys": importer.conflicting_keys,
     }
-    return CommandResult(not importer.busy, fields)
+    return CommandResult(not importer.conflicting_keys, fields)
 
 
 def _connect_to_source(options: argparse.Namespace, access: ConnectionOptions) -> Connection:
@@ -178,25 +182,27 @@ class _Importer:
         self._cluster = cluster
         self._source = source
         self._options = options
-        self._owners: dict[int, Member] = {}
+        self._owner_by_slot: dict[int, Member] = {}
         self._load_slot_owners()
         self.imported_count = 0
-        self.busy: list[str] = []
+        self.conflicting_keys: list[str] = []
 
     def _load_slot_owners(self) -> None:
-        self._owners = {slot: node for node in self._cluster.primaries for slot in node.line.slots}
+        self._owner_by_slot = {
+            slot: node for node in self._cluster.primaries for slot in node.nodes_line.slots
+        }
 
-    def take(self, keys: Sequence[bytes]) -> None:
+    def import_batch(self, keys: Sequence[bytes]) -> None:
         """Migrate each key to the primary that owns its slot."""
         groups: dict[str, list[bytes]] = {}
         for key in keys:
-            groups.setdefault(self._owners[key_slot(key)].node_id, []).append(key)
+            groups.setdefault(self._owner_by_slot[key_slot(key)].node_id, []).append(key)
         for node_id, group in groups.items():
             self._migrate(self._cluster.by_id(node_id), group)
 
     def _migrate(self, node: Member, keys: Sequence[bytes]) -> None:
-        address = node.line.address
-        access = self._cluster.access
+        address = node.nodes_line.address
+        access = self._cluster.connection_options
         args: list[Argument] = ["MIGRATE", address.host, address.port, "", 0]
         args.append(self._options.migrate_timeout)
         args += [option for option in ("copy", "replace") if getattr(self._options, option)]
@@ -210,14 +216,14 @@ class _Importer:
                 # The other keys have already been imported.
                 for key in keys:
                     self._migrate(node, [key])
-            elif self._drop_source_if_identical(node, keys[0]):
+            elif self._drop_source_key_if_identical(node, keys[0]):
                 self.imported_count += 1
             else:
-                self.busy.append(keys[0].decode(errors="backslashreplace"))
+                self.conflicting_keys.append(keys[0].decode(errors="backslashreplace"))
             return
         self.imported_count += len(keys)
 
-    def _drop_source_if_identical(self, node: Member, key: bytes) -> bool:
+    def _drop_source_key_if_identical(self, node: Member, key: bytes) -> bool:
         """Return whether the cluster already has the same value, probably from an earlier run.
 
         If it does, delete the source key, unless --copy was given.

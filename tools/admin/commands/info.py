@@ -5,28 +5,28 @@ import argparse
 from ..diagnosis import Problem
 from ..failures import ReplyError
 from ..options import add_address_argument, open_cluster
-from ..screen import CommandResult, Json, Screen, format_count
+from ..screen import CommandOutput, CommandResult, Json, format_count
 from ..topology import Member
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     rows: list[dict[str, Json]] = []
     problems: list[Problem] = []
     total = 0
     with open_cluster(options) as cluster:
         for node in cluster.primaries:
             try:
-                keys = node.connection.number("DBSIZE") if node.is_reachable else None
+                keys = node.connection.call_for_int("DBSIZE") if node.is_reachable else None
             except ReplyError as failure:
                 keys = None
                 problems.append(Problem("down", failure.text, (node.name,)))
             total += keys or 0
-            if node.failure is not None:
-                problems.append(Problem("unreachable", node.failure.text, (node.name,)))
+            if node.query_error is not None:
+                problems.append(Problem("unreachable", node.query_error.text, (node.name,)))
             rows.append(_primary_row(node, keys, len(cluster.replicas_of(node))))
     screen.print_table(
         ("primary", "id", ">keys", ">slots", ">replicas"),
@@ -58,7 +58,7 @@ def _primary_row(node: Member, keys: int | None, replicas: int) -> dict[str, Jso
         "address": node.name,
         "id": node.node_id,
         "keys": keys,
-        "slots": len(node.line.slots),
-        "slot_ranges": node.line.slots.text(),
+        "slots": len(node.nodes_line.slots),
+        "slot_ranges": node.nodes_line.slots.text(),
         "replicas": replicas,
     }

@@ -14,24 +14,24 @@ from ..options import (
     parse_new_node_address,
     seed_address,
 )
-from ..screen import CommandResult, Screen
+from ..screen import CommandOutput, CommandResult
 from ..topology import Cluster, read_cluster_nodes
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("new", metavar="NEW_HOST:PORT", help="the new node")
     parser.add_argument("address", nargs="*", metavar="HOST:PORT", help="any node of the cluster")
     add_timeout_option(parser)
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     access = parse_connection_options(options)
     new = parse_new_node_address(options.new, access)
     with Cluster(seed_address(options.address), access) as cluster, Connection(new, access) as node:
         node_id = myself_line(read_cluster_nodes(node)).node_id
-        host = cluster.reachable[0]
-        meet(node, host.line.address, host.line.bus_port)
-        members = cluster.reachable
+        host = cluster.reachable_nodes[0]
+        meet(node, host.nodes_line.address, host.nodes_line.bus_port)
+        members = cluster.reachable_nodes
         seconds = wait_until_nodes_know_each_other(
             [node, *(each.connection for each in members)],
             {node_id, *(each.node_id for each in members)},

@@ -4,17 +4,17 @@ import argparse
 
 from ..load_samples import base_node_fields, replication_lag_bytes, sample_all
 from ..options import add_address_argument, open_cluster
-from ..screen import CommandResult, Json, Screen, colorize_cell, format_size
+from ..screen import CommandOutput, CommandResult, Json, colorize_cell, format_size
 from ..topology import Cluster
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
 
 
 def node_rows(cluster: Cluster) -> list[dict[str, Json]]:
     """Return one row per node, with each primary followed by its replicas."""
-    ordered = cluster.in_order
+    ordered = cluster.nodes_grouped_by_shard
     samples = sample_all(ordered, "replication")
     rows: list[dict[str, Json]] = []
     for node in ordered:
@@ -22,17 +22,19 @@ def node_rows(cluster: Cluster) -> list[dict[str, Json]]:
         rows.append(
             {
                 **base_node_fields(cluster, node),
-                "primary": None if node.is_primary else node.line.primary_id,
-                "config_epoch": node.line.config_epoch,
+                "primary": None if node.is_primary else node.nodes_line.primary_id,
+                "config_epoch": node.nodes_line.config_epoch,
                 "link": own.info.get("master_link_status") if own else None,
-                "offset": own.offset if own else None,
-                "lag_bytes": replication_lag_bytes(own, samples.get(node.line.primary_id or "")),
+                "offset": own.replication_offset if own else None,
+                "lag_bytes": replication_lag_bytes(
+                    own, samples.get(node.nodes_line.primary_id or "")
+                ),
             }
         )
     return rows
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     with open_cluster(options) as cluster:
         rows = node_rows(cluster)
     colors = {"ok": "green", "fail?": "yellow"}

@@ -14,7 +14,7 @@ from ....slots.plan_rebalance import (
     plan_rebalance,
     plan_rebalance_by_load,
 )
-from ..diagnosis import key_counts
+from ..diagnosis import key_counts_by_slot
 from ..failures import AdminError, UsageError
 from ..move_plans import execute_moves, format_load, move_stats_json, planned_moves_json, show_moves
 from ..moving import MoveStatistics, SlotMover
@@ -22,13 +22,13 @@ from ..options import (
     add_address_argument,
     add_confirmation_options,
     add_slot_move_options,
-    command_line_with,
+    command_line_with_options,
     non_negative_float,
     open_cluster,
     parse_move_options,
 )
 from ..repairing import finish_interrupted_migrations
-from ..screen import CommandResult, Json, Screen, format_count
+from ..screen import CommandOutput, CommandResult, Json, format_count
 from ..topology import Cluster, Member, join_node_names, require_reachable
 
 _METRIC_UNITS: Final = {
@@ -39,7 +39,7 @@ _METRIC_UNITS: Final = {
 }
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
     parser.add_argument(
         "--weight",
@@ -77,7 +77,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_slot_move_options(parser)
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     # --weight consumes all following arguments, so treat any without "=" as addresses.
     args = [arg for arg in options.weight if "=" not in arg]
     options.address = [*options.address, *args]
@@ -89,16 +89,18 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
             cluster, finisher, screen, is_dry_run=options.dry_run
         )
         plan = _build_plan(cluster, options)
-        for node_id, excess in plan.excess.items():
+        for node_id, excess in plan.surplus_by_node.items():
             screen.print_result(
-                f"{cluster.by_id(node_id).name}: {_describe_excess(excess, options.by)}"
+                f"{cluster.by_id(node_id).name}: {_describe_imbalance(excess, options.by)}"
             )
         show_moves(cluster, plan.moves, screen)
         fields: dict[str, Json] = {
             "dry_run": options.dry_run,
             "by": options.by,
             "finished_slots": [repair.slot for repair in finished],
-            "excess": {cluster.by_id(key).name: value for key, value in plan.excess.items()},
+            "excess": {
+                cluster.by_id(key).name: value for key, value in plan.surplus_by_node.items()
+            },
             "moves": planned_moves_json(cluster, plan.moves),
         }
         moved = MoveStatistics()
@@ -115,12 +117,12 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
                 f"primaries without slots were left out: {join_node_names(skipped)}", "yellow"
             )
             screen.print_result(
-                f"next: give them slots with: {command_line_with(options, use_empty=True)}"
+                f"next: give them slots with: {command_line_with_options(options, use_empty=True)}"
             )
         return CommandResult(True, {**fields, **move_stats_json(moved)})
 
 
-def _describe_excess(excess: float, by: str) -> str:
+def _describe_imbalance(excess: float, by: str) -> str:
     if not round(excess):
         return "exactly its share"
     amount = format_load(abs(excess), by)
@@ -131,7 +133,7 @@ def _describe_excess(excess: float, by: str) -> str:
 def _skipped_empty_primaries(cluster: Cluster, options: argparse.Namespace) -> list[Member]:
     """Return the primaries that would only receive slots with --use-empty-primaries."""
     weights = _parse_weights(cluster, options.weight)
-    empty = [node for node in cluster.primaries if not node.line.slots]
+    empty = [node for node in cluster.primaries if not node.nodes_line.slots]
     return [] if options.use_empty else [node for node in empty if weights.get(node.node_id, 1)]
 
 
@@ -174,7 +176,7 @@ def _parse_weights(cluster: Cluster, args: Sequence[str]) -> dict[str, float]:
 
 def _slot_loads(node: Member, by: str) -> Mapping[int, float]:
     if by == "keys":
-        return key_counts(node, node.line.slots)
+        return key_counts_by_slot(node, node.nodes_line.slots)
     if by == "ops":
         return _slot_stats(node, b"cpu-usec")
     return _memory_per_slot(node)
@@ -186,7 +188,7 @@ def _memory_per_slot(node: Member) -> Mapping[int, float]:
         stats = _slot_stats(node, b"memory-bytes", is_needed=False)
         if stats:
             return stats
-    keys = key_counts(node, node.line.slots)
+    keys = key_counts_by_slot(node, node.nodes_line.slots)
     fields = parse_info_fields(node.connection.call_str("INFO", "memory"))
     data_bytes = float(fields.get("used_memory_dataset") or fields.get("used_memory") or 0)
     per_key = data_bytes / (sum(keys.values()) or 1)
@@ -207,7 +209,7 @@ def _slot_stats(node: Member, name: bytes, *, is_needed: bool = True) -> Mapping
             value = values.get(name)
             if isinstance(slot, int) and isinstance(value, int | float):
                 loads[slot] = float(value)
-    if not loads and is_needed and node.line.slots:
+    if not loads and is_needed and node.nodes_line.slots:
         raise AdminError(
             f"{node.name} does not collect per-slot load statistics",
             "set cluster-slot-stats-enabled yes on that node (Clustrio, Valkey 8), or use --by "

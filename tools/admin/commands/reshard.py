@@ -17,24 +17,24 @@ from ....slots.plan_fix import FinishMigration, SlotRepair
 from ....slots.plan_moves import SlotMove
 from ....slots.plan_reshard import plan_reshard, plan_reshard_slots
 from ....slots.slotset import SlotSet
-from ..failures import AdminError, UsageError, hint_lines
+from ..failures import AdminError, UsageError, join_hint_lines
 from ..move_plans import execute_moves, move_stats_json, planned_moves_json, show_moves
 from ..moving import MoveStatistics, SlotMover
 from ..options import (
     add_address_argument,
     add_confirmation_options,
     add_slot_move_options,
-    command_line_with,
+    command_line_with_options,
     open_cluster,
     parse_move_options,
     positive_int,
 )
 from ..repairing import finish_interrupted_migrations
-from ..screen import CommandResult, Json, Screen, format_count
+from ..screen import CommandOutput, CommandResult, Json, format_count
 from ..topology import Cluster, Member
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
     parser.add_argument(
         "--to", "--cluster-to", metavar="NODE", help="node ID or HOST:PORT of the target primary"
@@ -58,13 +58,13 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_slot_move_options(parser)
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     with open_cluster(options) as cluster:
         _prompt_for_missing_options(cluster, options, screen)
         target = cluster.find(options.to)
         if not target.is_primary:
-            primary = target.line.primary_id or ""
-            hint = f"specify its primary: {command_line_with(options, to=primary[:8])}"
+            primary = target.nodes_line.primary_id or ""
+            hint = f"specify its primary: {command_line_with_options(options, to=primary[:8])}"
             raise AdminError(f"{target.name} is a replica", hint)
         migration_options = parse_move_options(options)
         finisher = SlotMover(cluster, migration_options, screen)
@@ -96,14 +96,14 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
 
 @contextmanager
 def _with_resume_hint(
-    options: argparse.Namespace, moves: Sequence[SlotMove], screen: Screen
+    options: argparse.Namespace, moves: Sequence[SlotMove], screen: CommandOutput
 ) -> Iterator[None]:
     """Tell the user how to resume, because repeating `--slots N` would move N more slots."""
     if options.slots is None:
         yield
         return
     ranges = SlotSet.of(move.slot for move in moves).text().replace(" ", ",")
-    command = command_line_with(options, slots=None, sources=None, slot_ranges=ranges)
+    command = command_line_with_options(options, slots=None, sources=None, slot_ranges=ranges)
     resume = f"to move only the remaining slots, run: {command}"
     try:
         screen.print_progress(f"if this is interrupted, continue with: {command}")
@@ -111,7 +111,7 @@ def _with_resume_hint(
     except KeyboardInterrupt:
         raise AdminError("interrupted", resume) from None
     except AdminError as failure:
-        raise AdminError(failure.text, hint_lines(failure.hint, resume)) from None
+        raise AdminError(failure.text, join_hint_lines(failure.hint, resume)) from None
 
 
 def _plan_moves(
@@ -125,7 +125,7 @@ def _plan_moves(
             raise UsageError(f"--slot-ranges: {failure}") from None
         return plan_reshard_slots(primaries, target.node_id, requested_slots)
     if options.until is not None:
-        slot_count = options.until - len(target.line.slots)
+        slot_count = options.until - len(target.nodes_line.slots)
     else:
         slot_count = options.slots - sum(
             isinstance(action, FinishMigration) and action.target_id == target.node_id
@@ -141,7 +141,7 @@ def _plan_moves(
 
 
 def _prompt_for_missing_options(
-    cluster: Cluster, options: argparse.Namespace, screen: Screen
+    cluster: Cluster, options: argparse.Namespace, screen: CommandOutput
 ) -> None:
     """Prompt for missing options when running in a terminal, as redis-cli does."""
     has_slot_selection = not (options.slots is None and options.until is None)
@@ -152,7 +152,8 @@ def _prompt_for_missing_options(
         raise UsageError("--to, and one of --slots, --until and --slot-ranges, are required")
     for node in cluster.primaries:
         screen.print_progress(
-            f"  {node.node_id[:8]} {node.name:<22} {format_count(len(node.line.slots), 'slot')}"
+            f"  {node.node_id[:8]} {node.name:<22} "
+            f"{format_count(len(node.nodes_line.slots), 'slot')}"
         )
     if not has_slot_selection:
         options.slots = _prompt_for_slot_count("How many slots do you want to move? ")

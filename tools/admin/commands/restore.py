@@ -25,14 +25,14 @@ from typing import Final
 
 import hiredis
 
-from ....node.formats.rdb.options import no_eviction_warning
+from ....node.formats.rdb.options import no_evict_flag_dropped_warning
 from ....slots.hashing import hash_tag_for_slot
 from ....slots.slotset import SlotSet
 from ...common.wire import Argument
 from .. import backup_definitions
 from ..backup_definitions import quote_bytes
 from ..backup_storage import (
-    NODES_FILE,
+    MANIFEST_FILE_NAME,
     PARTIAL_SUFFIX,
     Bucket,
     checksum,
@@ -46,7 +46,7 @@ from ..failures import AdminError, ReplyError, UsageError
 from ..options import add_confirmation_options, parse_connection_options, seed_address
 from ..rdb_reader import RdbFile, RdbKey
 from ..retention import find_newest_non_empty_backup
-from ..screen import CommandResult, Json, Screen, format_count
+from ..screen import CommandOutput, CommandResult, Json, format_count
 from ..topology import Cluster, Member
 from ..waiting import wait_until
 
@@ -56,7 +56,7 @@ _REPLICATION_TIMEOUT_S: Final = 600
 _WAIT_COMMAND_TIMEOUT_MS: Final = 1_000
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("address", nargs="+", metavar="HOST:PORT BACKUP")
     which = parser.add_mutually_exclusive_group()
     which.add_argument(
@@ -81,7 +81,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_confirmation_options(parser)
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     *seed, source = options.address
     if not seed:
         raise UsageError("the cluster's HOST:PORT and a backup directory or file are required")
@@ -111,11 +111,11 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
         screen.print_result(
             f"{format_count(len(snapshots), 'file')} to load ({restorer.total_bytes:,} bytes)"
         )
-        restorer.check()
-        steps = backup_definitions.plan_definition_restore(
-            snapshots, restorer.primaries, restorer.should_replace
+        restorer.check_restorable()
+        steps = backup_definitions.plan_non_key_restore(
+            snapshots, restorer.primary_connections, restorer.should_replace
         )
-        if not (options.allow_empty or any(snapshot.count for snapshot in snapshots)):
+        if not (options.allow_empty or any(snapshot.key_count for snapshot in snapshots)):
             raise AdminError(f"{source} contains no keys", _empty_backup_hint(options.address[-1]))
         commands = [*dict.fromkeys(step.describe() for step in steps)]
         _show_plan(commands, snapshots, screen)
@@ -125,21 +125,21 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
             # it.
             for step in steps:
                 step.connection.call(*step.command)
-            restorer.load()
+            restorer.restore_keys()
             if is_awaiting_restore:
                 restorer.wait_for_replication(cluster)
-            restorer.verify()
+            restorer.verify_keys_exist()
             if is_awaiting_restore:
                 _end_restore_mode(cluster, owners, screen)
     verb = "would be restored" if options.dry_run else "restored"
-    screen.print_result(f"{format_count(restorer.restored, 'key')} {verb}", "green")
+    screen.print_result(f"{format_count(restorer.restored_count, 'key')} {verb}", "green")
     if restorer.skipped or restorer.expired:
         screen.print_result(f"{restorer.skipped} already existed, {restorer.expired} had expired")
     if foreign := sum(snapshot.unowned_key_count for snapshot in snapshots):
         screen.print_result(
             f"{foreign} skipped because they were in slots that their nodes did not own"
         )
-    counts = restorer.restored, restorer.skipped, restorer.expired, foreign
+    counts = restorer.restored_count, restorer.skipped, restorer.expired, foreign
     return CommandResult(True, _json_fields(source, options, counts, commands))
 
 
@@ -152,20 +152,20 @@ def _json_fields(
 
 def _is_awaiting_restore(cluster: Cluster) -> bool:
     """Return whether all nodes are waiting for a restore."""
-    infos = [node.connection.info("cluster") for node in cluster.reachable]
+    infos = [node.connection.info("cluster") for node in cluster.reachable_nodes]
     states = {info.get("cluster_restore", "none") for info in infos} - {"unknown"}
     if not states:
         raise AdminError(
             f"{cluster.seed} has not joined a cluster yet",
-            f"wait for it with: {cluster.command('shape', '--wait')}",
+            f"wait for it with: {cluster.hint_command_line('shape', '--wait')}",
         )
     return states == {"awaited"}
 
 
-def _end_restore_mode(cluster: Cluster, owners: Sequence[Member], screen: Screen) -> None:
+def _end_restore_mode(cluster: Cluster, owners: Sequence[Member], screen: CommandOutput) -> None:
     """Let clients in. One node would suffice, but the others would then lag behind this command."""
     owners[0].connection.call("CLUSTER", "RESTORE", "END")
-    for node in cluster.reachable:
+    for node in cluster.reachable_nodes:
         try:
             node.connection.call("CLUSTER", "RESTORE", "END")
         except AdminError as failure:
@@ -180,7 +180,9 @@ def _empty_backup_hint(source: str) -> str:
     return "use another backup, or use --allow-empty if the cluster was meant to be empty"
 
 
-def _show_plan(commands: Sequence[str], snapshots: Sequence[RdbFile], screen: Screen) -> None:
+def _show_plan(
+    commands: Sequence[str], snapshots: Sequence[RdbFile], screen: CommandOutput
+) -> None:
     """Show the commands and warnings that the operator should review before confirming."""
     # With --json, the confirmation prompt goes to stderr, so print the plan there too.
     show = screen.print_progress if screen.is_json else screen.print_result
@@ -189,10 +191,10 @@ def _show_plan(commands: Sequence[str], snapshots: Sequence[RdbFile], screen: Sc
     for command in commands:
         show(f"  {command}")
     if flagged := sum(snapshot.no_eviction_count for snapshot in snapshots):
-        show(f"warning: {no_eviction_warning(flagged)}", "yellow")
+        show(f"warning: {no_evict_flag_dropped_warning(flagged)}", "yellow")
 
 
-def _fetch_backup(source: str, exit_stack: ExitStack, screen: Screen) -> tuple[str, Path]:
+def _fetch_backup(source: str, exit_stack: ExitStack, screen: CommandOutput) -> tuple[str, Path]:
     """Select a backup, download it if necessary, and return its description and local path."""
     storage = parse_backup_location(source)
     if directory := newest_complete_backup(storage):
@@ -200,7 +202,7 @@ def _fetch_backup(source: str, exit_stack: ExitStack, screen: Screen) -> tuple[s
     if not isinstance(storage, Bucket):
         return storage.describe(directory), storage.path / directory
     names = list_backup_files(storage, directory)
-    if NODES_FILE not in names:
+    if MANIFEST_FILE_NAME not in names:
         raise AdminError(
             f"{source} contains no complete backup", "use the URL that was given to 'backup'"
         )
@@ -218,8 +220,8 @@ def _fetch_backup(source: str, exit_stack: ExitStack, screen: Screen) -> tuple[s
 def _find_snapshots(source: Path) -> list[RdbFile]:
     if source.is_file():
         return [RdbFile(source, SlotSet.full())]
-    nodes = source / NODES_FILE
-    if (source / (NODES_FILE + PARTIAL_SUFFIX)).exists():
+    nodes = source / MANIFEST_FILE_NAME
+    if (source / (MANIFEST_FILE_NAME + PARTIAL_SUFFIX)).exists():
         raise AdminError(f"the backup in {source} was interrupted", "use another backup")
     if nodes.exists():
         try:
@@ -232,7 +234,7 @@ def _find_snapshots(source: Path) -> list[RdbFile]:
     found = sorted(source.glob("*.rdb"))
     if not found:
         raise AdminError(
-            f"{source} contains neither {NODES_FILE} nor an *.rdb file",
+            f"{source} contains neither {MANIFEST_FILE_NAME} nor an *.rdb file",
             "use the directory of a backup, or an RDB file",
         )
     return [RdbFile(path, SlotSet.full()) for path in found]
@@ -282,23 +284,23 @@ class _Restorer:
         snapshots: Sequence[RdbFile],
         connections: ExitStack,
         options: argparse.Namespace,
-        screen: Screen,
+        screen: CommandOutput,
         *,
         is_awaited: bool,
     ) -> None:
         self._nodes = owners
         self._is_awaiting_restore = is_awaited
-        self._owners = {slot: node for node in owners for slot in node.line.slots}
+        self._owner_by_slot = {slot: node for node in owners for slot in node.nodes_line.slots}
         self._snapshots = snapshots
         self._exit_stack = connections
         self._connections: dict[tuple[Member, int], Connection] = {}
         self._options = options
         self._screen = screen
-        self._verified_types: set[object] = set()
+        self._supported_value_types: set[object] = set()
         self.total_bytes = sum(snapshot.path.stat().st_size for snapshot in snapshots)
-        self.restored = self.skipped = self.expired = 0
+        self.restored_count = self.skipped = self.expired = 0
 
-    def primaries(self, database: int) -> list[Connection]:
+    def primary_connections(self, database: int) -> list[Connection]:
         return [self._connection(node, database) for node in self._nodes]
 
     def should_replace(self, description: str) -> bool:
@@ -310,7 +312,7 @@ class _Restorer:
             )
         return bool(self._options.replace)
 
-    def check(self) -> None:
+    def check_restorable(self) -> None:
         """Raise AdminError if anything can't be restored, without modifying the cluster."""
         for connection, keys in self._batches("checking"):
             for key in keys:
@@ -321,21 +323,21 @@ class _Restorer:
             if existing:
                 self.should_replace(quote_bytes(existing[0].name))
             self.skipped += len(existing)
-            self.restored += len(keys) - len(existing)
-        modules = {name for snapshot in self._snapshots for name in snapshot.modules}
+            self.restored_count += len(keys) - len(existing)
+        modules = {name for snapshot in self._snapshots for name in snapshot.modules_with_aux_data}
         if modules and not self._options.skip_module_data:
             raise AdminError(
                 f"the data of these modules cannot be restored: {', '.join(sorted(modules))}",
                 "use --skip-module-data to restore the rest",
             )
 
-    def load(self) -> None:
-        self.restored = self.skipped = 0
+    def restore_keys(self) -> None:
+        self.restored_count = self.skipped = 0
         for connection, keys in self._batches("restoring"):
             commands = [self._restore_command(key) for key in keys]
-            for key, reply in zip(keys, connection.replies(commands), strict=True):
+            for key, reply in zip(keys, connection.call_pipeline(commands), strict=True):
                 if not isinstance(reply, hiredis.ReplyError):
-                    self.restored += 1
+                    self.restored_count += 1
                 elif str(reply).startswith("BUSYKEY") and self._options.skip_existing:
                     self.skipped += 1
                 else:
@@ -356,10 +358,11 @@ class _Restorer:
                 "the restored keys are replicated and saved",
                 _REPLICATION_TIMEOUT_S,
                 self._screen,
-                f"restore again with --replace, once this passes: {cluster.command('check')}",
+                "restore again with --replace, once this passes: "
+                f"{cluster.hint_command_line('check')}",
             )
 
-    def verify(self) -> None:
+    def verify_keys_exist(self) -> None:
         """Check that every key exists, because a full node may evict keys it has just accepted."""
         expired, missing = self.expired, 0
         for connection, keys in self._batches("verifying"):
@@ -380,7 +383,7 @@ class _Restorer:
             for keys in (keys for each in self._snapshots for keys in each.keys(advance)):
                 groups = defaultdict[tuple[Member, int], list[RdbKey]](list)
                 for key in keys:
-                    groups[self._owners[key.slot], key.database].append(key)
+                    groups[self._owner_by_slot[key.slot], key.database].append(key)
                 for node_and_database, group in groups.items():
                     connection = self._connection(*node_and_database)
                     now_ms = _node_time_ms(connection)
@@ -390,7 +393,9 @@ class _Restorer:
 
     def _connection(self, node: Member, database: int) -> Connection:
         if (node, database) not in self._connections:
-            connection = Connection(node.line.address, node.connection.access, database)
+            connection = Connection(
+                node.nodes_line.address, node.connection.connection_options, database
+            )
             try:
                 self._exit_stack.enter_context(connection).call("PING")
             except ReplyError as failure:
@@ -401,7 +406,7 @@ class _Restorer:
             # A key may be larger than `maxmemory-clients`, which would get this client evicted.
             # Ignore the reply: if the user isn't allowed to run this command, smaller keys can
             # still be restored.
-            connection.replies([("CLIENT", "NO-EVICT", "ON")])
+            connection.call_pipeline([("CLIENT", "NO-EVICT", "ON")])
             if self._is_awaiting_restore:
                 connection.call("CLUSTER", "RESTORE", "BEGIN")
             self._connections[node, database] = connection
@@ -412,11 +417,11 @@ class _Restorer:
 
         The test key is restored with an expiration time in the past, so it is never stored.
         """
-        if type(key.value) is bytes and not key.module:
+        if type(key.value) is bytes and not key.module_type_name:
             return
         payload = key.payload()
-        kind = (connection, key.module, payload[0], payload[_DUMP_VERSION_SLICE])
-        if kind not in self._verified_types:
+        kind = (connection, key.module_type_name, payload[0], payload[_DUMP_VERSION_SLICE])
+        if kind not in self._supported_value_types:
             unused = b"{%b}%b" % (hash_tag_for_slot(key.slot), secrets.token_hex().encode())
             try:
                 connection.call("RESTORE", unused, 1, payload, "ABSTTL")
@@ -425,14 +430,14 @@ class _Restorer:
                     f"the cluster rejected {quote_bytes(key.name)}: {failure.text}",
                     "restore it into nodes of the same version, with the same extensions",
                 ) from None
-            self._verified_types.add(kind)
+            self._supported_value_types.add(kind)
 
     def _restore_command(self, key: RdbKey) -> list[Argument]:
         args: list[Argument] = ["RESTORE", key.name, key.expire_at_ms or 0, key.payload()]
         if key.expire_at_ms is not None:
             args.append("ABSTTL")
-        if key.frequency is not None:
-            args += ["FREQ", key.frequency]
+        if key.lfu_frequency is not None:
+            args += ["FREQ", key.lfu_frequency]
         elif key.idle_s is not None:
             args += ["IDLETIME", key.idle_s]
         return [*args, "REPLACE"] if self._options.replace else args
@@ -442,7 +447,7 @@ def _not_persisted_reason(connection: Connection, replica_count: int, *, has_aof
     """Return what is still missing this connection's writes, or an empty string."""
     if (
         replica_count
-        and connection.number("WAIT", replica_count, _WAIT_COMMAND_TIMEOUT_MS) < replica_count
+        and connection.call_for_int("WAIT", replica_count, _WAIT_COMMAND_TIMEOUT_MS) < replica_count
     ):
         return f"a replica of {connection.address} is behind"
     if has_aof and not connection.call_list("WAITAOF", 1, 0, _WAIT_COMMAND_TIMEOUT_MS)[0]:
@@ -454,7 +459,7 @@ def _filter_by_existence(
     connection: Connection, keys: Sequence[RdbKey], *, exists: bool
 ) -> list[RdbKey]:
     """Return the keys that exist on the node, or the missing keys if `exists` is false."""
-    replies = connection.replies([("EXISTS", key.name) for key in keys])
+    replies = connection.call_pipeline([("EXISTS", key.name) for key in keys])
     for reply in replies:
         if isinstance(reply, hiredis.ReplyError):
             raise connection.reply_error(["EXISTS"], reply)

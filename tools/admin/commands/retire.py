@@ -14,7 +14,7 @@ from functools import partial
 from ...observe.plans import ClusterPlanReply
 from ..connection import Connection
 from ..options import add_timeout_option, parse_connection_options, seed_address
-from ..screen import CommandResult, Screen
+from ..screen import CommandOutput, CommandResult
 from .shape import (
     UNAVAILABLE_TIMEOUT_S,
     read_plan,
@@ -24,7 +24,7 @@ from .shape import (
 )
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.usage = "%(prog)s [HOST:PORT] NAME [options]"
     parser.add_argument(
         "address",
@@ -38,7 +38,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_timeout_option(parser, 3600)
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     *seed, name = options.address
     with Connection(seed_address(seed), parse_connection_options(options)) as connection:
         ask = partial(
@@ -54,7 +54,7 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
         screen.print_result(f"{name} holds no data, and is safe to stop", "green")
     elif not options.undo:
         screen.print_result(f"{name} is not safe to stop yet", "red")
-    fields = plan.as_json() | {"retired": plan.retired_names}
+    fields = plan.as_json() | {"retired": plan.retired_node_names}
     return CommandResult(is_removable or options.undo, fields)
 
 
@@ -65,5 +65,5 @@ def _send_retire(name: str, undo: bool, connection: Connection) -> ClusterPlanRe
 
 def _is_removable(name: str, plan: ClusterPlanReply) -> bool:
     """Return whether the node is empty. Until the plan is done, it may still be a witness."""
-    is_empty = plan.needed_names is not None and name not in plan.needed_names
-    return is_empty and plan.state == "done" and name in plan.retired_names
+    is_empty = plan.unremovable_node_names is not None and name not in plan.unremovable_node_names
+    return is_empty and plan.state == "done" and name in plan.retired_node_names

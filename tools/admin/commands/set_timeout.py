@@ -5,13 +5,13 @@ import argparse
 from ..connection import Connection
 from ..failures import AdminError, ReplyError, UsageError
 from ..options import parse_connection_options, seed_address
-from ..screen import CommandResult, Json, Screen
+from ..screen import CommandOutput, CommandResult, Json
 from ..topology import Cluster
 
 _TIMEOUT_MIN_MS = 100
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.usage = "%(prog)s [HOST:PORT] MILLISECONDS [options]"
     parser.add_argument(
         "address",
@@ -21,7 +21,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     *seed, text = options.address
     if not text.isdecimal():
         raise UsageError(f"the timeout must be a number of milliseconds, not {text!r}")

@@ -17,7 +17,7 @@ from typing import Final
 
 from ...observe.plans import ClusterPlanReply, format_shape
 from ..connection import Connection
-from ..diagnosis import maybe_plan
+from ..diagnosis import maybe_read_cluster_plan
 from ..failures import AdminError, ReplyError, UnreachableError, UsageError
 from ..options import (
     add_address_argument,
@@ -27,7 +27,7 @@ from ..options import (
     positive_int,
     seed_address,
 )
-from ..screen import CommandResult, Screen, format_count
+from ..screen import CommandOutput, CommandResult, format_count
 
 _POLL_INTERVAL_S: Final = 0.2
 #: How long a stuck state must last before waiting is abandoned. A node may briefly report "blocked"
@@ -39,7 +39,7 @@ UNAVAILABLE_TIMEOUT_S: Final = 20.0
 _STATE_COLORS: Final = {"done": "green", "blocked": "red", "needs-nodes": "yellow"}
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
     add = parser.add_argument
     add("--shards", type=positive_int, metavar="N", help="the number of shards")
@@ -64,13 +64,13 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_timeout_option(parser, 3600)
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     is_changed = options.shards is not None or options.replicas is not None
     if options.off and is_changed:
         raise UsageError("--off cannot be combined with --shards or --replicas")
     kept_names: list[str] | None = options.wait_empty_except
     waits = options.wait or kept_names is not None
-    is_finished = _is_done if kept_names is None else partial(_are_others_empty, kept_names)
+    is_finished = _is_done if kept_names is None else partial(_needs_only_named_nodes, kept_names)
     stuck_states = ("blocked",) if kept_names is None else ("blocked", "needs-nodes", "done", "off")
     timeout_s = min(UNAVAILABLE_TIMEOUT_S, options.timeout) if waits else 0
     with Connection(seed_address(options.address), parse_connection_options(options)) as connection:
@@ -82,14 +82,14 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
             )
     show_plan(plan, screen)
     if others := [
-        name for name in plan.needed_names or () if kept_names and name not in kept_names
+        name for name in plan.unremovable_node_names or () if kept_names and name not in kept_names
     ]:
         screen.print_result(f"  not safe to remove: {', '.join(others)}", "red")
-    fields = plan.as_json() | {"needed": plan.needed_names}
+    fields = plan.as_json() | {"needed": plan.unremovable_node_names}
     return CommandResult(is_finished(plan) if waits else plan.state != "blocked", fields)
 
 
-def show_plan(plan: ClusterPlanReply, screen: Screen) -> None:
+def show_plan(plan: ClusterPlanReply, screen: CommandOutput) -> None:
     if plan.shards is not None:
         screen.print_result(format_shape(plan.as_json()))
     screen.print_result(f"{plan.state}: {plan.reason}", _STATE_COLORS.get(plan.state, ""))
@@ -97,8 +97,8 @@ def show_plan(plan: ClusterPlanReply, screen: Screen) -> None:
         screen.print_result(
             f"  {format_count(len(plan.spare_ids), 'spare')}: empty, and safe to remove"
         )
-    if plan.retired_names:
-        screen.print_result(f"  retired: {', '.join(plan.retired_names)}")
+    if plan.retired_node_names:
+        screen.print_result(f"  retired: {', '.join(plan.retired_node_names)}")
     for text in plan.warnings:
         screen.print_result(f"  warning: {text}", "yellow")
 
@@ -118,7 +118,7 @@ def _set_shape(options: argparse.Namespace, connection: Connection) -> ClusterPl
 
 def retry_while_unavailable(
     connection: Connection,
-    screen: Screen,
+    screen: CommandOutput,
     timeout_s: float,
     action: Callable[[Connection], ClusterPlanReply],
 ) -> ClusterPlanReply:
@@ -140,7 +140,7 @@ def retry_while_unavailable(
 
 
 def read_plan(connection: Connection) -> ClusterPlanReply:
-    plan = maybe_plan(connection)
+    plan = maybe_read_cluster_plan(connection)
     if plan is None:
         text = (
             f"{connection.address} was started without cluster-join, so it does not manage shards "
@@ -156,15 +156,17 @@ def _is_done(plan: ClusterPlanReply) -> bool:
     return not plan.is_pending
 
 
-def _are_others_empty(names: list[str], plan: ClusterPlanReply) -> bool:
-    return plan.needed_names is not None and set(plan.needed_names) <= set(names)
+def _needs_only_named_nodes(names: list[str], plan: ClusterPlanReply) -> bool:
+    return plan.unremovable_node_names is not None and set(plan.unremovable_node_names) <= set(
+        names
+    )
 
 
 def wait_for_plan(
     poll: Callable[[], ClusterPlanReply],
     is_finished: Callable[[ClusterPlanReply], bool],
     stuck_states: tuple[str, ...],
-    screen: Screen,
+    screen: CommandOutput,
     timeout_s: float,
 ) -> ClusterPlanReply:
     started_at = last_progress_at = time.monotonic()

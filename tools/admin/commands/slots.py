@@ -16,9 +16,9 @@ from ....slots.slotset import SlotSet
 from ..diagnosis import open_slots
 from ..options import add_address_argument, open_cluster
 from ..screen import (
+    CommandOutput,
     CommandResult,
     Json,
-    Screen,
     StyledText,
     escape_control_characters,
     format_count,
@@ -26,12 +26,12 @@ from ..screen import (
 )
 from ..topology import Member
 
-_LETTERS: Final = string.ascii_uppercase + string.ascii_lowercase
+_OWNER_LETTERS: Final = string.ascii_uppercase + string.ascii_lowercase
 _OWNER_COLORS: Final = (32, 34, 33, 35, 36, 92, 94, 93, 95, 96)
 _MAP_WIDTHS: Final = (128, 64, 32)
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
 
 
@@ -69,7 +69,7 @@ def render_slot_map(cells: Sequence[int | str], width: int, *, is_colourful: boo
 
 
 def owner_letter(owner: int) -> str:
-    return _LETTERS[owner % len(_LETTERS)]
+    return _OWNER_LETTERS[owner % len(_OWNER_LETTERS)]
 
 
 def _cell_color(cell: int | str) -> str:
@@ -78,10 +78,10 @@ def _cell_color(cell: int | str) -> str:
     return "\033[0m" if cell == "+" else "\033[1;31m"
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     with open_cluster(options) as cluster:
-        owners = [node for node in cluster.primaries if node.line.slots]
-    owner_of = {slot: index for index, node in enumerate(owners) for slot in node.line.slots}
+        owners = [node for node in cluster.primaries if node.nodes_line.slots]
+    owner_of = {slot: index for index, node in enumerate(owners) for slot in node.nodes_line.slots}
     opened, uncovered = open_slots(cluster), cluster.uncovered_slots()
     columns = shutil.get_terminal_size().columns
     width = next((width for width in _MAP_WIDTHS if width + 7 <= columns), _MAP_WIDTHS[-1])
@@ -92,14 +92,14 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
     screen.print_result()
     for index, node in enumerate(owners):
         symbol = render_slot_map([index] * SLOT_COUNT, 1, is_colourful=has_color)[0].split(" ")[-1]
-        ranges = node.line.slots.text()
+        ranges = node.nodes_line.slots.text()
         max_width = max(20, columns - 44)
         shown = (
             ranges
             if len(ranges) <= max_width
             else ranges[: max_width - 3].rpartition(" ")[0] + " ..."
         )
-        legend = f"{node.name:<22} {format_count(len(node.line.slots), 'slot'):>12}  {shown}"
+        legend = f"{node.name:<22} {format_count(len(node.nodes_line.slots), 'slot'):>12}  {shown}"
         screen.print_result(StyledText(f"{symbol} {escape_control_characters(legend)}"))
     if opened:
         screen.print_result(f"! open: {opened.text()}", "yellow")
@@ -117,8 +117,8 @@ def _primary_row(node: Member) -> dict[str, Json]:
     return {
         "address": node.name,
         "id": node.node_id,
-        "slots": len(node.line.slots),
-        "slot_ranges": node.line.slots.text(),
-        "migrating": {str(slot): other for slot, other in node.line.migrating.items()},
-        "importing": {str(slot): other for slot, other in node.line.importing.items()},
+        "slots": len(node.nodes_line.slots),
+        "slot_ranges": node.nodes_line.slots.text(),
+        "migrating": {str(slot): other for slot, other in node.nodes_line.migrating.items()},
+        "importing": {str(slot): other for slot, other in node.nodes_line.importing.items()},
     }

@@ -15,19 +15,19 @@ from ..options import (
     parse_connection_options,
     seed_address,
 )
-from ..screen import CommandResult, Json, Screen
+from ..screen import CommandOutput, CommandResult, Json
 from ..settings import Difference
 from ..topology import Cluster, Member
 from .diff import add_comparison_options, compare, json_fields, show_differences
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
     add_comparison_options(parser)
     add_confirmation_options(parser)
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     failures: list[Json] = []
     with Cluster(seed_address(options.address), parse_connection_options(options)) as cluster:
         reference, found = compare(cluster, options)
@@ -43,12 +43,12 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
     return CommandResult(not failures, fields)
 
 
-def _apply_changes(screen: Screen, found: Mapping[Member, list[Difference]]) -> list[Json]:
+def _apply_changes(screen: CommandOutput, found: Mapping[Member, list[Difference]]) -> list[Json]:
     """Apply all changes, and return the failures."""
     failures: list[Json] = []
     for node, different in found.items():
         for each in different:
-            args = [arg.encode("utf-8", "surrogateescape") for arg in each.command()]
+            args = [arg.encode("utf-8", "surrogateescape") for arg in each.fix_command()]
             try:
                 node.connection.call(*args)
             except AdminError as refused:

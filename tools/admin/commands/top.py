@@ -11,15 +11,15 @@ import time
 from typing import Final
 
 from ..dashboard import Dashboard
-from ..load_samples import Sample, read_first_plan, sample_node_rows
+from ..load_samples import NodeInfoSample, read_plan_from_any_node, sample_node_rows
 from ..options import add_address_argument, open_cluster, positive_float, positive_int
-from ..screen import CommandResult, Screen, strip_colors
+from ..screen import CommandOutput, CommandResult, strip_colors
 
 _MAX_CONNECT_TIMEOUT_S: Final = 1.0
 _PIPED_OUTPUT_WIDTH: Final = 160
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
     parser.add_argument(
         "--interval",
@@ -33,10 +33,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     # Use a short timeout, so that a paused node doesn't delay the updates for other nodes.
     options.connect_timeout = min(options.connect_timeout, _MAX_CONNECT_TIMEOUT_S)
-    samples: dict[str, Sample] = {}
+    samples: dict[str, NodeInfoSample] = {}
     with open_cluster(options) as cluster:
         if sys.stdout.isatty() and not screen.is_json:
             from ..live_view import LiveView
@@ -47,15 +47,17 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
         limit = options.count or (1 if not screen.is_json else None)
         for sample_count in itertools.count(1):
             rows = sample_node_rows(cluster, samples)
-            plan = read_first_plan(cluster, samples)
+            plan = read_plan_from_any_node(cluster, samples)
             if screen.is_json:
                 more = {} if plan is None else {"plan": plan.as_json()}
-                screen.line({"command": "top", "ok": True, "error": None, "nodes": rows, **more})
+                screen.print_json_line(
+                    {"command": "top", "ok": True, "error": None, "nodes": rows, **more}
+                )
             else:
                 # Omit the last line, which lists the keyboard shortcuts.
-                for line in Dashboard(rows=rows, plan=plan).lines(_PIPED_OUTPUT_WIDTH, sys.maxsize)[
-                    :-1
-                ]:
+                for line in Dashboard(rows=rows, plan=plan).render_lines(
+                    _PIPED_OUTPUT_WIDTH, sys.maxsize
+                )[:-1]:
                     screen.print_result(strip_colors(line).rstrip())
             if sample_count == limit:
                 break

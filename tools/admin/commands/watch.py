@@ -12,7 +12,7 @@ from datetime import datetime
 from typing import Final
 
 from ....slots.address import Address
-from ...common.interrupts import interruptible
+from ...common.interrupts import iterate_interruptibly
 from ...local.errors import LocalServerError
 from ...local.remote import RemoteCluster
 from ...local.state_files import running_clusters
@@ -21,7 +21,7 @@ from ...observe.sentences import describe_event
 from ..failures import UnreachableError
 from ..node_states import collect_node_states
 from ..options import add_address_argument, open_cluster, positive_float
-from ..screen import CommandResult, Screen, format_count
+from ..screen import CommandOutput, CommandResult, format_count
 
 _MAX_CONNECT_TIMEOUT_S: Final = 1.0
 _EVENT_COLORS: Final = {
@@ -39,7 +39,7 @@ _EVENT_COLORS: Final = {
 }
 
 #: Maps each kind of node report to the event whose color it uses.
-_EVENT_KIND_BY_REPORT: Final = {
+_EVENT_KIND_BY_REPORTED_NAME: Final = {
     "suspected": "pfail",
     "failed": "fail",
     "fault": "fail",
@@ -55,7 +55,7 @@ _EVENT_KIND_BY_REPORT: Final = {
 }
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
     parser.add_argument(
         "--interval",
@@ -69,7 +69,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     # Use a short timeout, so that a paused node doesn't delay the updates for other nodes.
     options.connect_timeout = min(options.connect_timeout, _MAX_CONNECT_TIMEOUT_S)
     event_count = 0
@@ -106,7 +106,9 @@ def find_control_client(seed: Address) -> RemoteCluster | None:
     return None
 
 
-def _print_reported_events(control: RemoteCluster, seconds: float | None, screen: Screen) -> int:
+def _print_reported_events(
+    control: RemoteCluster, seconds: float | None, screen: CommandOutput
+) -> int:
     """Print the events that nodes report, with timestamps, and return the number printed."""
     now = control.describe()
     started_s = time.time() - _as_float(now["t"]) / 1000
@@ -116,7 +118,7 @@ def _print_reported_events(control: RemoteCluster, seconds: float | None, screen
     screen.print_progress(f"watching {format_count(len(nodes), 'node')}; press Ctrl-C to stop")
     event_count = 0
     with contextlib.suppress(KeyboardInterrupt):
-        for event in interruptible(control.events(timeout_s=seconds, is_quiet=True)):
+        for event in iterate_interruptibly(control.events(timeout_s=seconds, is_quiet=True)):
             timestamp_s = started_s + _as_float(event["t"]) / 1000
             text = describe_event(event)
             if text:
@@ -124,7 +126,7 @@ def _print_reported_events(control: RemoteCluster, seconds: float | None, screen
                 clock = datetime.fromtimestamp(timestamp_s).strftime("%H:%M:%S.%f")[:-3]
                 screen.print_result(
                     f"{clock}  {text}",
-                    _EVENT_COLORS.get(_EVENT_KIND_BY_REPORT.get(str(event["what"]), ""), ""),
+                    _EVENT_COLORS.get(_EVENT_KIND_BY_REPORTED_NAME.get(str(event["what"]), ""), ""),
                 )
             if deadline_s is not None and time.monotonic() > deadline_s:
                 break
@@ -136,10 +138,10 @@ def _as_float(value: object) -> float:
     return float(value)
 
 
-def _print_event(event: ViewChange, screen: Screen) -> None:
+def _print_event(event: ViewChange, screen: CommandOutput) -> None:
     now = datetime.now()
     if screen.is_json:
-        screen.line(
+        screen.print_json_line(
             {
                 "time": now.astimezone().isoformat(timespec="milliseconds"),
                 "event": event.kind,

@@ -20,15 +20,15 @@ BATCH_BYTES: Final = 4 << 20
 #: Keys of this size are paced, because DUMP and RESTORE block the servers.
 LARGE_KEY_BYTES: Final = 64 << 10
 #: How long the source must be free of writes before a cutover.
-QUIET_PERIOD_S: Final = 0.5
+CUTOVER_QUIET_PERIOD_S: Final = 0.5
 #: A counter that every poll increments, so it only decreases if the statistics are reset.
-POLL_COMMAND: Final = "info"
+STATS_RESET_SENTINEL_COMMAND: Final = "info"
 #: The requests of a batch must fit into the socket buffers, because a server may stop reading until
 #: its replies have been received.
 _BATCH_KEY_NAME_BYTES: Final = 32 << 10
 #: Paced work gets 5% of the time.
-_PACING_DELAY_FACTOR: Final = 19
-_COLLECTION_MAX_BYTES: Final = 24 << 20
+_THROTTLE_DELAY_FACTOR: Final = 19
+_TRACKED_KEYS_MAX_BYTES: Final = 24 << 20
 #: The approximate memory overhead of an entry in a collection.
 _ENTRY_OVERHEAD_BYTES: Final = 200
 #: Client tracking doesn't report the other stream commands, such as XREADGROUP and XACK.
@@ -38,10 +38,12 @@ _TRACKED_STREAM_COMMANDS: Final = frozenset({"xadd", "xdel", "xtrim"})
 CommandCounters = Mapping[Hashable, Mapping[str, int]]
 
 
-def compare_counters(old: Mapping[str, int], new: Mapping[str, int]) -> tuple[set[str], bool]:
+def diff_command_counters(old: Mapping[str, int], new: Mapping[str, int]) -> tuple[set[str], bool]:
     """Return the commands that ran between two polls, and whether the statistics were reset."""
-    used = {name for name, _ in new.items() ^ old.items()} - {POLL_COMMAND}
-    return used, new.get(POLL_COMMAND, 0) <= old.get(POLL_COMMAND, 0)
+    used = {name for name, _ in new.items() ^ old.items()} - {STATS_RESET_SENTINEL_COMMAND}
+    return used, new.get(STATS_RESET_SENTINEL_COMMAND, 0) <= old.get(
+        STATS_RESET_SENTINEL_COMMAND, 0
+    )
 
 
 def batch_by_size(sizes: Iterable[tuple[bytes, int]]) -> Iterator[dict[bytes, int]]:
@@ -69,13 +71,13 @@ class KeyQueue:
         self._bytes = 0
 
     @property
-    def since(self) -> float:
+    def oldest_change_at(self) -> float:
         return next(iter(self.entries.values()))[0] if self.entries else math.inf
 
     def add(self, key: bytes, since: float, size: int = 0) -> bool:
         """Add a key unless it is already queued. Return False if the queue is full."""
         if key not in self.entries:
-            if self._bytes + len(key) > _COLLECTION_MAX_BYTES:
+            if self._bytes + len(key) > _TRACKED_KEYS_MAX_BYTES:
                 return False
             self.entries[key] = since, size
             self._bytes += len(key) + _ENTRY_OVERHEAD_BYTES
@@ -91,29 +93,29 @@ class KeyQueue:
             self._bytes -= len(key) + _ENTRY_OVERHEAD_BYTES
 
 
-class ScanJob:
+class ScanSchedule:
     """A pass or a sweep. A request during a run causes another run, so that runs always end."""
 
     def __init__(self) -> None:
-        self._requested_since = self._running_since = math.inf
+        self._next_run_requested_at = self._running_since = math.inf
 
     @property
-    def since(self) -> float:
-        return min(self._requested_since, self._running_since)
+    def oldest_change_at(self) -> float:
+        return min(self._next_run_requested_at, self._running_since)
 
     @property
     def is_pending(self) -> bool:
-        return self.since < math.inf
+        return self.oldest_change_at < math.inf
 
     @property
     def can_start(self) -> bool:
         return self.is_pending and self._running_since == math.inf
 
     def request(self, since: float) -> None:
-        self._requested_since = min(self._requested_since, since)
+        self._next_run_requested_at = min(self._next_run_requested_at, since)
 
     def start(self) -> None:
-        self._running_since, self._requested_since = self._requested_since, math.inf
+        self._running_since, self._next_run_requested_at = self._next_run_requested_at, math.inf
 
     def finish(self) -> None:
         self._running_since = math.inf
@@ -125,7 +127,7 @@ class StreamChecksums:
     def __init__(self) -> None:
         self.checksums: dict[tuple[int, bytes], int] = {}
         #: False if there were too many streams to remember.
-        self.is_complete = True
+        self.tracks_all_streams = True
         self._bytes = 0
 
     def record(self, database: int, key: bytes, checksum: int | None) -> bool:
@@ -138,8 +140,8 @@ class StreamChecksums:
             self._bytes -= len(key) + _ENTRY_OVERHEAD_BYTES
         if checksum is None:
             return False
-        if self._bytes + len(key) > _COLLECTION_MAX_BYTES:
-            self.is_complete = False
+        if self._bytes + len(key) > _TRACKED_KEYS_MAX_BYTES:
+            self.tracks_all_streams = False
         else:
             self.checksums[database, key] = checksum
             self._bytes += len(key) + _ENTRY_OVERHEAD_BYTES
@@ -150,47 +152,49 @@ class Backlog:
     """The pending work of one set of connections. It starts with a pass."""
 
     def __init__(self, synced_at: float, *, has_tracking: bool) -> None:
-        self.dirty = KeyQueue()
+        self.dirty_keys = KeyQueue()
         self.large_keys = KeyQueue()
-        self.streams = StreamChecksums()
-        self.full_scans = ScanJob()
-        self.full_scans.request(synced_at)
+        self.stream_checksums = StreamChecksums()
+        self.full_scan_schedule = ScanSchedule()
+        self.full_scan_schedule.request(synced_at)
         self.has_stale_libraries = False
         self.had_blocked_clients = False
         self._has_tracking = has_tracking
-        self._stream_sweeps = ScanJob()
+        self._stream_check_schedule = ScanSchedule()
         self._unchecked_streams: list[tuple[int, bytes]] = []
         self._polled_at = synced_at
-        self._counters: CommandCounters = {}
+        self._command_counters: CommandCounters = {}
         self._last_write_at = math.inf
-        self._paced_work_due_at = -math.inf
+        self._throttled_copy_due_at = -math.inf
 
     # --- changes on the source --------------------------------------------------------------------
 
-    def invalidate(self, keys: Iterable[bytes] | None) -> None:
+    def record_invalidation(self, keys: Iterable[bytes] | None) -> None:
         """Record an invalidation message. None stands for a flush."""
         if keys is None or not all(
-            self.dirty.add(key, self._polled_at)
+            self.dirty_keys.add(key, self._polled_at)
             for key in keys
             if key not in INTERNAL_KEYS and key not in self.large_keys.entries
         ):
-            self.full_scans.request(self._polled_at)
+            self.full_scan_schedule.request(self._polled_at)
 
     def record_poll(self, counters: CommandCounters, started_at: float, now: float) -> None:
         """Record the command counters, which reveal the changes that tracking doesn't report."""
-        before, self._counters = self._counters, counters
+        before, self._command_counters = self._command_counters, counters
         used, was_reset = set[str](), False
         for node, old in before.items():
-            names, is_reset = compare_counters(old, counters[node])
+            names, is_reset = diff_command_counters(old, counters[node])
             used, was_reset = used | names, was_reset or is_reset
         if not before or used or was_reset:
             self._last_write_at = now
         if was_reset or "swapdb" in used or not self._has_tracking:
-            self.full_scans.request(self._polled_at)
+            self.full_scan_schedule.request(self._polled_at)
         elif any(name.startswith("x") for name in used - _TRACKED_STREAM_COMMANDS):
-            (self._stream_sweeps if self.streams.is_complete else self.full_scans).request(
-                self._polled_at
-            )
+            (
+                self._stream_check_schedule
+                if self.stream_checksums.tracks_all_streams
+                else self.full_scan_schedule
+            ).request(self._polled_at)
         if any(name.startswith("function") for name in used):
             self.has_stale_libraries = True
         self._polled_at = started_at
@@ -201,66 +205,78 @@ class Backlog:
         The source doesn't count a command while it is blocked, or if its client disconnects.
         """
         if self.had_blocked_clients:
-            self._stream_sweeps.request(self._last_write_at)
+            self._stream_check_schedule.request(self._last_write_at)
 
     # --- scheduling -------------------------------------------------------------------------------
 
     def postpone_large_key(self, key: bytes, size: int) -> None:
         """Add a dirty key to the queue of paced keys."""
-        since, _ = self.dirty.entries[key]
+        since, _ = self.dirty_keys.entries[key]
         if not self.large_keys.add(key, since, size):
-            self.full_scans.request(since)
+            self.full_scan_schedule.request(since)
 
     def next_stream_batch(self) -> Sequence[tuple[int, bytes]]:
         """Return the next streams to check. Call `finish_stream_batch()` once they are copied."""
-        if self._stream_sweeps.can_start:
-            self._stream_sweeps.start()
-            self._unchecked_streams = [*self.streams.checksums]
+        if self._stream_check_schedule.can_start:
+            self._stream_check_schedule.start()
+            self._unchecked_streams = [*self.stream_checksums.checksums]
         return [*islice(reversed(self._unchecked_streams), BATCH_KEYS)]
 
     def finish_stream_batch(self) -> None:
         del self._unchecked_streams[-BATCH_KEYS:]
         if not self._unchecked_streams:
-            self._stream_sweeps.finish()
+            self._stream_check_schedule.finish()
 
-    def is_paced_work_due(self, now: float, *, is_urgent: bool) -> bool:
-        has_work = bool(self.large_keys.entries) or self._stream_sweeps.is_pending
-        return has_work and (is_urgent or now >= self._paced_work_due_at)
+    def is_throttled_copy_due(self, now: float, *, is_urgent: bool) -> bool:
+        has_work = bool(self.large_keys.entries) or self._stream_check_schedule.is_pending
+        return has_work and (is_urgent or now >= self._throttled_copy_due_at)
 
-    def delay_paced_work(self, started_at: float, now: float) -> None:
+    def delay_throttled_copy(self, started_at: float, now: float) -> None:
         """Delay further paced work in proportion to the time that was just spent on it."""
-        self._paced_work_due_at = now + _PACING_DELAY_FACTOR * (now - started_at)
+        self._throttled_copy_due_at = now + _THROTTLE_DELAY_FACTOR * (now - started_at)
 
     # --- results ----------------------------------------------------------------------------------
 
     @property
-    def synced_at(self) -> float:
+    def synced_up_to_time(self) -> float:
         """The time before which all writes have reached the target, or `UNKNOWN_TIME`."""
-        work = (self.dirty, self.large_keys, self._stream_sweeps, self.full_scans)
-        return min(self._polled_at, *(each.since for each in work))
+        work = (
+            self.dirty_keys,
+            self.large_keys,
+            self._stream_check_schedule,
+            self.full_scan_schedule,
+        )
+        return min(self._polled_at, *(each.oldest_change_at for each in work))
 
     @property
     def keys_waiting(self) -> int:
-        return len(self.dirty.entries) + len(self.large_keys.entries) + len(self._unchecked_streams)
+        return (
+            len(self.dirty_keys.entries)
+            + len(self.large_keys.entries)
+            + len(self._unchecked_streams)
+        )
 
     def keys_expected_in_sync(self, database: int, keys: Collection[bytes]) -> list[bytes]:
         """Return the keys that should be identical on both sides, since no work is pending."""
-        if self.full_scans.is_pending:
+        if self.full_scan_schedule.is_pending:
             return []
         return [
             key
             for key in keys
-            if key not in self.dirty.entries
+            if key not in self.dirty_keys.entries
             and key not in self.large_keys.entries
-            and not (self._stream_sweeps.is_pending and (database, key) in self.streams.checksums)
+            and not (
+                self._stream_check_schedule.is_pending
+                and (database, key) in self.stream_checksums.checksums
+            )
         ]
 
     def not_ready_reason(self) -> str:
         """Return the reason why a cutover isn't safe yet, or an empty string."""
-        if self._polled_at - self._last_write_at < QUIET_PERIOD_S:
+        if self._polled_at - self._last_write_at < CUTOVER_QUIET_PERIOD_S:
             return "the source is still receiving write commands"
-        if self.synced_at <= self._last_write_at or (
-            self._has_tracking and self.full_scans.is_pending
+        if self.synced_up_to_time <= self._last_write_at or (
+            self._has_tracking and self.full_scan_schedule.is_pending
         ):
             return "the follower is still copying keys"
         return ""

@@ -13,15 +13,15 @@ from ....node.platforms import detaching
 from ....slots.address import Address
 from ...common.urls import has_tls_scheme, redact_credentials
 from ..connection import ConnectionOptions, parse_address, password_from_environment
-from ..failures import AdminError, ClassifiedError, UsageError
+from ..failures import AdminError, AdminErrorWithKind, UsageError
 from ..options import parse_connection_options, seed_address, tls_settings
-from ..screen import CommandResult, Screen, format_count
+from ..screen import CommandOutput, CommandResult, format_count
 from .comparing import verify
 from .cutover import Cutover, disconnect_followers
-from .errors import RetryError, unreachable_error
+from .endpoint import ImportEndpoint
+from .errors import TransientImportError, unreachable_error
 from .follower import Follower
 from .omissions import uncopied_state_warnings
-from .side import ImportEndpoint
 
 _SOURCE_URL_PATTERN: Final = re.compile(
     r"(?:(?:redis|valkey)s?://)?+(?![^:]*://)"
@@ -30,7 +30,7 @@ _SOURCE_URL_PATTERN: Final = re.compile(
 )
 
 
-def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
+def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     _check_usage(options)
     try:
         with (
@@ -40,15 +40,15 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
             ) as target,
         ):
             if options.finish:
-                return _finish(target, options, screen)
+                return _run_cutover(target, options, screen)
             with ImportEndpoint("source", *parse_source(options)) as source:
                 if options.follow:
                     return _follow(source, target, options, screen)
                 return verify(source, target, screen)
-    except RetryError as failure:
+    except TransientImportError as failure:
         raise unreachable_error(failure) from None
     except KeyboardInterrupt:
-        raise ClassifiedError(
+        raise AdminErrorWithKind(
             "interrupted", "the command was interrupted", "run it again to continue"
         ) from None
 
@@ -99,42 +99,49 @@ def source_password(options: argparse.Namespace, from_url: str | None = None) ->
     return password_from_environment("CLUSTRIO_SOURCE_PASSWORD_FILE", "CLUSTRIO_SOURCE_PASSWORD")
 
 
-def _confirm(screen: Screen, question: str, kind: str, options: argparse.Namespace) -> None:
+def _confirm(screen: CommandOutput, question: str, kind: str, options: argparse.Namespace) -> None:
     try:
         screen.confirm(question, assume_yes=options.yes)
     except AdminError as failure:
-        raise ClassifiedError(kind, failure.text, failure.hint) from None
+        raise AdminErrorWithKind(kind, failure.text, failure.hint) from None
 
 
 def _follow(
-    source: ImportEndpoint, target: ImportEndpoint, options: argparse.Namespace, screen: Screen
+    source: ImportEndpoint,
+    target: ImportEndpoint,
+    options: argparse.Namespace,
+    screen: CommandOutput,
 ) -> CommandResult:
     follower = Follower(source, target, screen, should_verify=options.verify)
-    follower.inspect(should_replace=options.replace)
+    follower.check_preconditions(should_replace=options.replace)
     screen.print_result(
-        f"{format_count(follower.source_keys, 'key')} will be copied from {source.seed}"
+        f"{format_count(follower.source_key_count, 'key')} will be copied from {source.seed}"
     )
     for warning in uncopied_state_warnings(source, target):
         screen.warn(warning)
-    loses_data = options.replace and follower.target_contents
+    loses_data = options.replace and follower.target_data_description
     if loses_data:
-        screen.print_result(f"the target's {follower.target_contents} will be replaced", "yellow")
+        screen.print_result(
+            f"the target's {follower.target_data_description} will be replaced", "yellow"
+        )
     if options.dry_run:
-        return CommandResult(True, {"dry_run": True, "source_keys": follower.source_keys})
+        return CommandResult(True, {"dry_run": True, "source_keys": follower.source_key_count})
     if loses_data:
         _confirm(screen, f"replace all data in {target.seed}?", "not-empty", options)
-    follower.claim()
+    follower.claim_target()
     follower.run()
     screen.print_result("The import is complete.", "green")
     return CommandResult(True)
 
 
-def _finish(target: ImportEndpoint, options: argparse.Namespace, screen: Screen) -> CommandResult:
+def _run_cutover(
+    target: ImportEndpoint, options: argparse.Namespace, screen: CommandOutput
+) -> CommandResult:
     cutover = Cutover(target, screen, options.timeout)
     cutover.connect()
     try:
         cutover.require_active_import()
-    except ClassifiedError:
+    except AdminErrorWithKind:
         if options.force and not options.dry_run:
             # An earlier --force may have been interrupted after it deleted the marker.
             disconnect_followers(target)

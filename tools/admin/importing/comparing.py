@@ -6,12 +6,12 @@ from typing import Final
 import hiredis
 
 from ....node.client.channel import Command
-from ..failures import ClassifiedError
-from ..screen import CommandResult, Json, Screen, format_count
+from ..failures import AdminErrorWithKind
+from ..screen import CommandOutput, CommandResult, Json, format_count
 from .backlog import batch_by_size
 from .digests import KEY_CHANGED_ERRORS, digest_of, digest_value
+from .endpoint import ImportEndpoint
 from .errors import format_key
-from .side import ImportEndpoint
 
 _MAX_KEYS_IN_JSON: Final = 100
 _MAX_KEYS_SHOWN: Final = 10
@@ -22,14 +22,14 @@ _NO_FIELD_TTLS_ERROR: Final = "ERR unknown command 'HPEXPIRETIME'"
 
 def check_distinct_servers(source: ImportEndpoint, target: ImportEndpoint) -> None:
     if source.run_ids & target.run_ids:
-        raise ClassifiedError(
+        raise AdminErrorWithKind(
             "loop",
             f"the source {source.seed} and the target {target.seed} are the same server or cluster",
             "check the two addresses",
         )
 
 
-def verify(source: ImportEndpoint, target: ImportEndpoint, screen: Screen) -> CommandResult:
+def verify(source: ImportEndpoint, target: ImportEndpoint, screen: CommandOutput) -> CommandResult:
     """Compare all keys in both directions, without changing anything."""
     source.open("clustrio-import-verify")
     target.open("clustrio-import-verify")
@@ -44,8 +44,8 @@ def verify(source: ImportEndpoint, target: ImportEndpoint, screen: Screen) -> Co
             listed += [(database, key) for key in keys[: _MAX_KEYS_IN_JSON - len(listed)]]
             advance(compared, "")
     # A scan can miss keys whose slots have moved.
-    source.inspect()
-    target.inspect()
+    source.read_info_and_check_topology()
+    target.read_info_and_check_topology()
     for database, key in listed[:_MAX_KEYS_SHOWN]:
         screen.print_result(f"  {format_key(key)} in database {database} differs", "red")
     summary = f"{format_count(verified, 'key')} verified, {different:,} different"
@@ -79,8 +79,10 @@ def _differing_keys(
     source: ImportEndpoint, target: ImportEndpoint, database: int, keys: Sequence[bytes]
 ) -> list[bytes]:
     found = []
-    for batch in batch_by_size(source.sizes(database, keys).items()):
-        ours, theirs = (_dump_summaries(side, database, batch) for side in (source, target))
+    for batch in batch_by_size(source.estimate_key_sizes(database, keys).items()):
+        ours, theirs = (
+            _expiry_and_dump_digests(side, database, batch) for side in (source, target)
+        )
         # The expiration time also shows whether the key exists.
         found += [key for key in batch if ours[key][0] != theirs[key][0]]
         unclear = [
@@ -91,7 +93,7 @@ def _differing_keys(
     return found
 
 
-def _dump_summaries(
+def _expiry_and_dump_digests(
     side: ImportEndpoint, database: int, sizes: dict[bytes, int]
 ) -> dict[bytes, tuple[int, int]]:
     """Return the expiration time and a digest of the payload of each key."""
@@ -112,7 +114,7 @@ def _value_digests(
     commands: dict[bytes, Command] = {key: next(reader) for key, reader in readers.items()}
     while commands:
         replies, commands = (
-            side.run(database, commands, (*KEY_CHANGED_ERRORS, _NO_FIELD_TTLS_ERROR)),
+            side.run_per_key(database, commands, (*KEY_CHANGED_ERRORS, _NO_FIELD_TTLS_ERROR)),
             {},
         )
         for key, reply in replies.items():

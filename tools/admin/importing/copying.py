@@ -5,22 +5,22 @@ from typing import Final
 
 from ....node.client.channel import Command
 from ....node.formats.rdb import opcodes
-from ..failures import ClassifiedError
+from ..failures import AdminErrorWithKind
 from .backlog import BATCH_BYTES, StreamChecksums, batch_by_size
-from .errors import RAISE_LIMITS_HINT, RetryError, format_key
+from .endpoint import DumpedKey, ImportEndpoint
+from .errors import RAISE_LIMITS_HINT, TransientImportError, format_key
 from .link import HUGE_VALUE_BYTES
 from .parsing import as_map, as_text, parse_leading_int
-from .side import DumpedKey, ImportEndpoint
 
 #: The first byte of a stream's payload. A payload that starts with metadata can have any type.
-_STREAM_TYPES: Final = frozenset(
+_STREAM_RDB_TYPE_BYTES: Final = frozenset(
     {opcodes.STREAM, opcodes.STREAM_2, opcodes.STREAM_3, opcodes.STREAM_4, opcodes.STREAM_5}
     | {opcodes.KEY_METADATA}
 )
 _SIZE_LIMIT_SETTINGS: Final = ("proto-max-bulk-len", "client-query-buffer-limit")
 #: A server closes the connection if a value exceeds its limits, which may be unknown because CONFIG
 #: is forbidden. A key that breaks the connection this many times in a row is considered too large.
-_ATTEMPTS_MAX: Final = 5
+_HUGE_KEY_ATTEMPTS_MAX: Final = 5
 
 
 class Copier:
@@ -30,14 +30,14 @@ class Copier:
         self.keys_copied = 0
         self._source = source
         self._target = target
-        self._streams = StreamChecksums()
+        self._stream_checksums = StreamChecksums()
         self._max_value_bytes: int | None = None
         #: The last huge key that couldn't be sent, and the number of attempts.
         self._huge_key_attempts = b"", 0
 
-    def prepare(self, streams: StreamChecksums) -> None:
+    def read_target_size_limits(self, streams: StreamChecksums) -> None:
         """Read the target's size limits after connecting."""
-        self._streams = streams
+        self._stream_checksums = streams
         limits: list[int] = []
         for address in self._target.primaries:
             reply = self._target.link(address).try_call("CONFIG", "GET", *_SIZE_LIMIT_SETTINGS)
@@ -47,7 +47,9 @@ class Copier:
 
     def copy(self, database: int, keys: Iterable[bytes], *, is_sweep: bool = False) -> None:
         """Copy or delete keys. A sweep skips the streams that haven't changed."""
-        self.copy_with_sizes(database, self._source.sizes(database, keys), is_sweep=is_sweep)
+        self.copy_with_sizes(
+            database, self._source.estimate_key_sizes(database, keys), is_sweep=is_sweep
+        )
 
     def copy_with_sizes(
         self, database: int, sizes: dict[bytes, int], *, is_sweep: bool = False
@@ -56,8 +58,8 @@ class Copier:
         for batch in batch_by_size(sizes.items()):
             pending, total = list[DumpedKey](), 0
             for dump in self._source.dump_keys(database, batch):
-                is_stream = dump.payload and dump.payload[0] in _STREAM_TYPES
-                is_unchanged = self._streams.record(
+                is_stream = dump.payload and dump.payload[0] in _STREAM_RDB_TYPE_BYTES
+                is_unchanged = self._stream_checksums.record(
                     database, dump.key, hash(dump) if is_stream else None
                 )
                 size = len(dump.payload or b"")
@@ -68,24 +70,24 @@ class Copier:
                 if is_sweep and is_unchanged:
                     pass
                 elif size >= HUGE_VALUE_BYTES:
-                    self._write_huge(database, dump, size)
+                    self._restore_huge_key(database, dump, size)
                 else:
                     pending.append(dump)
                     total += size
                 # Don't hold on to this value while the next one is received.
                 del dump
                 if total >= BATCH_BYTES:
-                    self._write(database, pending, total)
+                    self._restore_on_target(database, pending, total)
                     pending, total = [], 0
-            self._write(database, pending, total)
+            self._restore_on_target(database, pending, total)
 
     def delete(self, database: int, keys: Iterable[bytes]) -> None:
         commands: dict[bytes, Command] = {key: ("UNLINK", key) for key in keys}
         for key in commands:
-            self._streams.record(database, key, None)
-        self._target.run(database, commands)
+            self._stream_checksums.record(database, key, None)
+        self._target.run_per_key(database, commands)
 
-    def _write(self, database: int, dumps: Iterable[DumpedKey], size: int) -> None:
+    def _restore_on_target(self, database: int, dumps: Iterable[DumpedKey], size: int) -> None:
         commands: dict[bytes, Command] = {}
         restored = 0
         for key, payload, expires_at_ms in dumps:
@@ -101,16 +103,16 @@ class Copier:
                     "ABSTTL",
                 )
                 restored += 1
-        self._target.run(database, commands, size=size)
+        self._target.run_per_key(database, commands, size=size)
         self.keys_copied += restored
 
-    def _write_huge(self, database: int, dump: DumpedKey, size: int) -> None:
+    def _restore_huge_key(self, database: int, dump: DumpedKey, size: int) -> None:
         key, attempts = self._huge_key_attempts
         try:
-            self._write(database, [dump], size)
-        except RetryError as failure:
+            self._restore_on_target(database, [dump], size)
+        except TransientImportError as failure:
             self._huge_key_attempts = dump.key, attempts + 1 if key == dump.key else 1
-            if self._huge_key_attempts[1] >= _ATTEMPTS_MAX and failure.is_disconnection:
+            if self._huge_key_attempts[1] >= _HUGE_KEY_ATTEMPTS_MAX and failure.is_disconnection:
                 raise _too_large_error(database, dump, str(failure)) from None
             raise
         if key == dump.key:
@@ -120,7 +122,7 @@ class Copier:
         """Give every primary of the target the function libraries of the source."""
         expected = self._source.all_function_libraries()
         for address in self._target.primaries:
-            link, found = self._target.link(address), self._target.libraries(address)
+            link, found = self._target.link(address), self._target.function_libraries_of(address)
             # Delete changed libraries too, because a function may have moved to another library.
             for name, _ in found.items() - expected.items():
                 link.call("FUNCTION", "DELETE", name)
@@ -128,9 +130,9 @@ class Copier:
                 link.call("FUNCTION", "LOAD", "REPLACE", code)
 
 
-def _too_large_error(database: int, dump: DumpedKey, reason: str) -> ClassifiedError:
+def _too_large_error(database: int, dump: DumpedKey, reason: str) -> AdminErrorWithKind:
     size = len(dump.payload or b"")
-    return ClassifiedError(
+    return AdminErrorWithKind(
         "too-large",
         f"the key {format_key(dump.key)} in database {database} has {size:,} bytes, and {reason}",
         RAISE_LIMITS_HINT,

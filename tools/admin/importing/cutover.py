@@ -20,18 +20,24 @@ from typing import Final
 import hiredis
 
 from ....node.client.channel import Reply
-from ..failures import ClassifiedError
-from ..screen import CommandResult, Screen
-from .errors import RetryError
+from ..failures import AdminErrorWithKind
+from ..screen import CommandOutput, CommandResult
+from .endpoint import ImportEndpoint
+from .errors import TransientImportError
 from .link import Link
-from .marker import FINISH_REQUEST_KEY, MARKER_KEY, ImportMarker, decode_untrusted, lost_keys_error
+from .marker import (
+    FINISH_REQUEST_KEY,
+    MARKER_KEY,
+    ImportMarker,
+    decode_marker_untrusted,
+    lost_keys_error,
+)
 from .parsing import as_text, parse_leading_int
-from .side import ImportEndpoint
 
 #: The prefix of the names of a follower's connections to the target.
-WRITER_NAME_PREFIX: Final = "clustrio-import:"
+FOLLOWER_CLIENT_NAME_PREFIX: Final = "clustrio-import:"
 _CLIENT_NAME: Final = "clustrio-import-finish"
-_REQUEST_TTL_MS: Final = 5000
+_FINISH_REQUEST_TTL_MS: Final = 5000
 _WAIT_COMMAND_TIMEOUT_MS: Final = 500
 _POLL_INTERVAL_S: Final = 0.02
 _RECONNECT_DELAY_S: Final = 0.2
@@ -39,13 +45,13 @@ _RECONNECT_DELAY_S: Final = 0.2
 
 def read_marker(target: ImportEndpoint) -> ImportMarker | None:
     """Return the marker, or None if the key is missing or holds something else."""
-    replies = target.run(0, {MARKER_KEY: ("GET", MARKER_KEY)}, ("WRONGTYPE",))
-    return decode_untrusted(replies[MARKER_KEY])
+    replies = target.run_per_key(0, {MARKER_KEY: ("GET", MARKER_KEY)}, ("WRONGTYPE",))
+    return decode_marker_untrusted(replies[MARKER_KEY])
 
 
-def _completion_receipts(target: ImportEndpoint, source: str) -> Iterator[tuple[Link, bytes]]:
+def _completion_marker_scripts(target: ImportEndpoint, source: str) -> Iterator[tuple[Link, bytes]]:
     """Yield the receipt for each primary. FLUSHALL changes it, and so permits a new import."""
-    for address, info in target.inspect("commandstats").items():
+    for address, info in target.read_info_and_check_topology("commandstats").items():
         flushes = parse_leading_int(info.get("cmdstat_flushall", "0"))
         script = f"-- clustrio-import: finished from {source!a} after {flushes} flushes"
         yield target.link(address), script.encode()
@@ -56,7 +62,7 @@ def was_import_finished(target: ImportEndpoint, source: str) -> bool:
     return any(
         link.try_call("SCRIPT", "EXISTS", hashlib.sha1(script, usedforsecurity=False).hexdigest())
         == [1]
-        for link, script in _completion_receipts(target, source)
+        for link, script in _completion_marker_scripts(target, source)
     )
 
 
@@ -71,7 +77,7 @@ def disconnect_followers(target: ImportEndpoint, own_name: str = "") -> str:
         for line in as_text(replies[0]).splitlines() if isinstance(replies[0], bytes) else ():
             fields = dict(token.partition("=")[::2] for token in line.split())
             name = fields.get("name", "")
-            if name.startswith(WRITER_NAME_PREFIX) and name != own_name:
+            if name.startswith(FOLLOWER_CLIENT_NAME_PREFIX) and name != own_name:
                 replies.append(link.try_call("CLIENT", "KILL", "ID", fields.get("id", "")))
         for reply in replies:
             if isinstance(reply, hiredis.ReplyError):
@@ -81,9 +87,9 @@ def disconnect_followers(target: ImportEndpoint, own_name: str = "") -> str:
 
 def wait_for_replicas(target: ImportEndpoint) -> str:
     """Wait briefly until the replicas have our writes. Return the problem, or an empty string."""
-    for address, info in target.inspect().items():
+    for address, info in target.read_info_and_check_topology().items():
         connected = parse_leading_int(info.get("connected_slaves", "0"))
-        expected = max(connected, target.primaries[address].replicas)
+        expected = max(connected, target.primaries[address].healthy_replica_count)
         # WAIT only covers the writes of its own connection.
         for link in target.links(address) if expected else ():
             reply = link.try_call("WAIT", expected, _WAIT_COMMAND_TIMEOUT_MS)
@@ -97,11 +103,11 @@ def wait_for_replicas(target: ImportEndpoint) -> str:
 class Cutover:
     """Ends an import."""
 
-    def __init__(self, target: ImportEndpoint, screen: Screen, timeout_s: float) -> None:
+    def __init__(self, target: ImportEndpoint, screen: CommandOutput, timeout_s: float) -> None:
         self._target = target
         self._screen = screen
         self._timeout_s = timeout_s
-        self._token = ""
+        self._finish_request_token = ""
         self._not_ready_reason = ""
 
     def connect(self) -> None:
@@ -137,12 +143,12 @@ class Cutover:
                 if not is_connected:
                     self.connect()
                     is_connected = True
-                if self._poll():
+                if self._renew_and_check_request():
                     return
-            except RetryError as failure:
+            except TransientImportError as failure:
                 self._not_ready_reason, is_connected = str(failure), False
             if time.monotonic() >= deadline:
-                raise ClassifiedError(
+                raise AdminErrorWithKind(
                     "not-in-sync",
                     f"the import didn't finish within {self._timeout_s:g} s: "
                     f"{self._not_ready_reason}",
@@ -152,7 +158,7 @@ class Cutover:
             self._screen.show_waiting(self._not_ready_reason)
             time.sleep(_POLL_INTERVAL_S if is_connected else _RECONNECT_DELAY_S)
 
-    def _poll(self) -> bool:
+    def _renew_and_check_request(self) -> bool:
         """Renew the request, and return whether the follower has confirmed it."""
         target = self._target
         marker = read_marker(target)
@@ -160,12 +166,14 @@ class Cutover:
             raise self._no_import_error()
         if marker.loss:
             raise lost_keys_error(marker.loss)
-        renewal = (self._token, "PX", _REQUEST_TTL_MS, "XX")
-        if not (self._token and target.call("SET", FINISH_REQUEST_KEY, *renewal)):
+        renewal = (self._finish_request_token, "PX", _FINISH_REQUEST_TTL_MS, "XX")
+        if not (self._finish_request_token and target.call("SET", FINISH_REQUEST_KEY, *renewal)):
             # The follower resumes when a request expires, so an earlier confirmation is void.
-            self._token = secrets.token_hex(8)
-            target.call("SET", FINISH_REQUEST_KEY, self._token, "PX", _REQUEST_TTL_MS)
-        if marker.request != self._token:
+            self._finish_request_token = secrets.token_hex(8)
+            target.call(
+                "SET", FINISH_REQUEST_KEY, self._finish_request_token, "PX", _FINISH_REQUEST_TTL_MS
+            )
+        if marker.request != self._finish_request_token:
             self._not_ready_reason = "the follower hasn't responded"
             return False
         self._not_ready_reason = marker.obstacle
@@ -173,8 +181,8 @@ class Cutover:
 
     def _withdraw_request(self) -> None:
         """Delete the request. If that fails, it expires."""
-        if self._token:
-            with contextlib.suppress(RetryError, ClassifiedError):
+        if self._finish_request_token:
+            with contextlib.suppress(TransientImportError, AdminErrorWithKind):
                 # An interrupted command may have left a reply on the old connections.
                 self.connect()
                 self._target.call("DEL", FINISH_REQUEST_KEY)
@@ -186,21 +194,21 @@ class Cutover:
             try:
                 if not is_connected:
                     self.connect()
-                self._store_completion_receipts()
+                self._store_completion_markers()
                 # Delete the marker first, or the follower would conclude that we gave up.
                 self._target.call("DEL", MARKER_KEY)
                 self._target.call("DEL", FINISH_REQUEST_KEY)
                 disconnect_error = disconnect_followers(self._target)
                 lagging = wait_for_replicas(self._target)
                 break
-            except RetryError:
+            except TransientImportError:
                 if time.monotonic() >= deadline:
                     raise
                 is_connected = False
                 time.sleep(_RECONNECT_DELAY_S)
         # A follower that has confirmed the request doesn't write again without the marker.
         if disconnect_error and is_forced:
-            raise ClassifiedError(
+            raise AdminErrorWithKind(
                 "refused",
                 f"the import has ended, but its follower may still be writing: {disconnect_error}",
                 "stop the follower's process before clients switch to the target",
@@ -208,17 +216,19 @@ class Cutover:
         if lagging:
             self._screen.warn(f"{lagging}; stop the follower so that a failover can't revive it")
 
-    def _store_completion_receipts(self) -> None:
+    def _store_completion_markers(self) -> None:
         marker = read_marker(self._target)
-        for link, script in _completion_receipts(self._target, marker.source) if marker else ():
+        for link, script in (
+            _completion_marker_scripts(self._target, marker.source) if marker else ()
+        ):
             if isinstance(reply := link.try_call("SCRIPT", "LOAD", script), hiredis.ReplyError):
                 self._screen.warn(
                     f"{link.label} rejected SCRIPT LOAD ({reply}); make sure that the follower "
                     "isn't restarted"
                 )
 
-    def _no_import_error(self) -> ClassifiedError:
-        return ClassifiedError(
+    def _no_import_error(self) -> AdminErrorWithKind:
+        return AdminErrorWithKind(
             "no-import",
             f"there is no import into {self._target.seed}",
             "check the address, or start an import with --from URL --follow",

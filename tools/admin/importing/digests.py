@@ -21,7 +21,7 @@ _NO_TTL: Final = -1
 _ARRAY_INDEX_MAX: Final = 2**64 - 2
 
 #: Returns None if values of this type can't be read.
-DigestReader = Generator[Command, Reply, int | None]
+DigestGenerator = Generator[Command, Reply, int | None]
 
 
 def digest_of(*parts: Reply | memoryview) -> int:
@@ -43,15 +43,15 @@ def digest_of(*parts: Reply | memoryview) -> int:
     return int.from_bytes(state.digest())
 
 
-def digest_value(key: bytes) -> DigestReader:
+def digest_value(key: bytes) -> DigestGenerator:
     """Read a key of any type."""
     kind = as_bytes((yield ("TYPE", key)))
-    if kind not in _READERS_BY_TYPE:
+    if kind not in _DIGEST_FUNCTIONS_BY_TYPE:
         return None
-    return digest_of(kind, (yield from _READERS_BY_TYPE[kind](key)))
+    return digest_of(kind, (yield from _DIGEST_FUNCTIONS_BY_TYPE[kind](key)))
 
 
-def _digest_string(key: bytes) -> DigestReader:
+def _digest_string(key: bytes) -> DigestGenerator:
     digest = start = 0
     while True:
         page = as_bytes((yield ("GETRANGE", key, start, start + _STRING_PAGE_BYTES - 1)))
@@ -60,7 +60,7 @@ def _digest_string(key: bytes) -> DigestReader:
             return digest
 
 
-def _digest_list(key: bytes) -> DigestReader:
+def _digest_list(key: bytes) -> DigestGenerator:
     digest = start = 0
     while True:
         page = as_list((yield ("LRANGE", key, start, start + _PAGE_SIZE - 1)))
@@ -69,7 +69,7 @@ def _digest_list(key: bytes) -> DigestReader:
             return digest
 
 
-def _digest_sorted_set(key: bytes) -> DigestReader:
+def _digest_sorted_set(key: bytes) -> DigestGenerator:
     digest = start = 0
     while True:
         page = as_list((yield ("ZRANGE", key, start, start + _PAGE_SIZE - 1, "WITHSCORES")))
@@ -80,7 +80,7 @@ def _digest_sorted_set(key: bytes) -> DigestReader:
             return digest
 
 
-def _digest_set(key: bytes) -> DigestReader:
+def _digest_set(key: bytes) -> DigestGenerator:
     digest, cursor = 0, b"0"
     while True:
         cursor, members = parse_scan_reply((yield ("SSCAN", key, cursor, "COUNT", _PAGE_SIZE)))
@@ -89,7 +89,7 @@ def _digest_set(key: bytes) -> DigestReader:
             return digest
 
 
-def _digest_hash(key: bytes) -> DigestReader:
+def _digest_hash(key: bytes) -> DigestGenerator:
     digest, cursor = 0, b"0"
     while True:
         cursor, page = parse_scan_reply((yield ("HSCAN", key, cursor, "COUNT", _PAGE_SIZE)))
@@ -104,7 +104,7 @@ def _digest_hash(key: bytes) -> DigestReader:
 
 def _digest_stream_rows(
     command: Callable[[bytes], Command], parts: Callable[[list[Reply]], Reply]
-) -> DigestReader:
+) -> DigestGenerator:
     """Read rows that start with a stream ID. `command` takes the start of a range."""
     digest, start = 0, b"-"
     while True:
@@ -115,7 +115,7 @@ def _digest_stream_rows(
         start = b"(" + as_bytes(rows[-1][0])
 
 
-def _digest_consumer_group(key: bytes, name: bytes) -> DigestReader:
+def _digest_consumer_group(key: bytes, name: bytes) -> DigestGenerator:
     # Entries released by XNACK have no consumer, and some servers store them under a placeholder.
     pending = yield from _digest_stream_rows(
         lambda start: ("XPENDING", key, name, start, "+", _PAGE_SIZE),
@@ -128,7 +128,7 @@ def _digest_consumer_group(key: bytes, name: bytes) -> DigestReader:
     return digest_of(pending, *sorted(names))
 
 
-def _digest_stream(key: bytes) -> DigestReader:
+def _digest_stream(key: bytes) -> DigestGenerator:
     summary = as_map((yield ("XINFO", "STREAM", key)))
     fields = (b"last-generated-id", b"max-deleted-entry-id", b"entries-added")
     entries = yield from _digest_stream_rows(
@@ -143,7 +143,7 @@ def _digest_stream(key: bytes) -> DigestReader:
     return digest
 
 
-def _digest_array(key: bytes) -> DigestReader:
+def _digest_array(key: bytes) -> DigestGenerator:
     digest, start = digest_of((yield ("ARNEXT", key))), 0
     while True:
         rows = as_list((yield ("ARSCAN", key, start, _ARRAY_INDEX_MAX, "LIMIT", _PAGE_SIZE)))
@@ -157,11 +157,11 @@ def _digest_array(key: bytes) -> DigestReader:
             return digest
 
 
-def _digest_json(key: bytes) -> DigestReader:
+def _digest_json(key: bytes) -> DigestGenerator:
     return digest_of(as_bytes((yield ("JSON.GET", key))))
 
 
-_READERS_BY_TYPE: Final[Mapping[bytes, Callable[[bytes], DigestReader]]] = {
+_DIGEST_FUNCTIONS_BY_TYPE: Final[Mapping[bytes, Callable[[bytes], DigestGenerator]]] = {
     b"string": _digest_string,
     b"list": _digest_list,
     b"zset": _digest_sorted_set,

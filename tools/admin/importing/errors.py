@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from ..failures import ClassifiedError
+from ..failures import AdminErrorWithKind
 
 #: Errors that go away once a node has started, a failover has ended or a script has returned.
 _TEMPORARY_ERRORS: Final = (
@@ -16,7 +16,7 @@ ADD_MEMORY_HINT: Final = "raise maxmemory on the target or add shards, then run 
 _MAX_KEY_BYTES_SHOWN: Final = 200
 
 
-class RetryError(Exception):
+class TransientImportError(Exception):
     """A connection broke or the topology changed. The remedy is to reconnect and make a pass."""
 
     def __init__(self, text: str, *, is_disconnection: bool = False) -> None:
@@ -36,18 +36,20 @@ def is_temporary_error(reply: str) -> bool:
     return reply.startswith(_TEMPORARY_ERRORS)
 
 
-def error_for_reply(node: str, request: str, reply: str) -> RetryError | ClassifiedError:
+def error_for_reply(
+    node: str, request: str, reply: str
+) -> TransientImportError | AdminErrorWithKind:
     """Return the exception for an error reply."""
     if request == "AUTH":
         # The error for an unknown command repeats its arguments, which include the password.
         reply = reply.partition(", with args")[0]
     text = f"{node} rejected {request}: {reply}"
     if is_temporary_error(reply):
-        return RetryError(text)
+        return TransientImportError(text)
     if reply.startswith("OOM"):
-        return ClassifiedError("target-full", text, ADD_MEMORY_HINT)
+        return AdminErrorWithKind("target-full", text, ADD_MEMORY_HINT)
     if "invalid bulk length" in reply:
-        return ClassifiedError("too-large", text, RAISE_LIMITS_HINT)
+        return AdminErrorWithKind("too-large", text, RAISE_LIMITS_HINT)
     if reply.startswith(("NOAUTH", "WRONGPASS")) or request == "AUTH":
         hint = "check the credentials: --from for the source, --user and --pass for the target"
     elif reply.startswith("NOPERM"):
@@ -56,19 +58,19 @@ def error_for_reply(node: str, request: str, reply: str) -> RetryError | Classif
         hint = "use a target that supports this data type, or convert or delete the key"
     else:
         hint = "check the server's log and version (Redis 7.0 or later is required)"
-    return ClassifiedError("refused", text, hint)
+    return AdminErrorWithKind("refused", text, hint)
 
 
-def unexpected_reply_error(reply: object) -> ClassifiedError:
+def unexpected_reply_error(reply: object) -> AdminErrorWithKind:
     """Return the exception for a reply that has the wrong type or format."""
-    return ClassifiedError(
+    return AdminErrorWithKind(
         "refused",
         f"a server sent an unexpected reply: {str(reply)[:200]}",
         "make sure that both addresses belong to Redis, Valkey or Clustrio servers",
     )
 
 
-def unreachable_error(failure: RetryError) -> ClassifiedError:
+def unreachable_error(failure: TransientImportError) -> AdminErrorWithKind:
     """Return the exception for a temporary failure that the command doesn't retry."""
     hint = "check the addresses, the TLS options and the servers, then run the command again"
-    return ClassifiedError("unreachable", str(failure), hint)
+    return AdminErrorWithKind("unreachable", str(failure), hint)

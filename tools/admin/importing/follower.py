@@ -16,26 +16,27 @@ import hiredis
 from attrs import evolve
 
 from ....node.client.channel import Reply
-from ..failures import ClassifiedError
-from ..screen import Screen, format_count
+from ..failures import AdminErrorWithKind
+from ..screen import CommandOutput, format_count
 from .backlog import (
     LARGE_KEY_BYTES,
-    POLL_COMMAND,
+    STATS_RESET_SENTINEL_COMMAND,
     UNKNOWN_TIME,
     Backlog,
     CommandCounters,
-    compare_counters,
+    diff_command_counters,
 )
 from .comparing import check_distinct_servers, compare_all
 from .copying import Copier
 from .cutover import (
-    WRITER_NAME_PREFIX,
+    FOLLOWER_CLIENT_NAME_PREFIX,
     disconnect_followers,
     read_marker,
     wait_for_replicas,
     was_import_finished,
 )
-from .errors import ADD_MEMORY_HINT, RetryError, format_key, unexpected_reply_error
+from .endpoint import ImportEndpoint
+from .errors import ADD_MEMORY_HINT, TransientImportError, format_key, unexpected_reply_error
 from .link import Link
 from .marker import (
     FINISH_REQUEST_KEY,
@@ -51,16 +52,15 @@ from .parsing import (
     as_list,
     as_text,
     command_call_counts,
-    key_counts,
+    key_counts_by_database,
     parse_leading_int,
     parse_write_commands,
 )
 from .progress import Progress, report_progress
-from .side import ImportEndpoint
 
 _SOURCE_CLIENT_NAME: Final = "clustrio-import-source"
-_CHANNEL: Final = "clustrio-import"
-_ROUND_INTERVAL_S: Final = 0.05
+_TRACKING_PUBSUB_CHANNEL: Final = "clustrio-import"
+_SYNC_ROUND_INTERVAL_S: Final = 0.05
 #: The longest that a round works on one queue, so that the feeds are read regularly.
 _TIME_SLICE_S: Final = 0.25
 _MARKER_SAVE_INTERVAL_S: Final = 0.5
@@ -69,8 +69,8 @@ _INFO_CLIENTS_INTERVAL_S: Final = 1.0
 #: How often to check that a single server's address still leads to that server.
 _SEED_CHECK_INTERVAL_S: Final = 1.0
 #: The commands that remove keys from the target wholesale, and the counter that reveals a reset.
-_WATCHED_TARGET_COMMANDS: Final = frozenset(
-    {"flushall", "flushdb", "swapdb", "function|flush", POLL_COMMAND}
+_TARGET_FLUSH_COMMANDS: Final = frozenset(
+    {"flushall", "flushdb", "swapdb", "function|flush", STATS_RESET_SENTINEL_COMMAND}
 )
 #: Without a feed, the minimum time from the start of one pass to the start of the next.
 _SCAN_INTERVAL_S: Final = 1.0
@@ -79,15 +79,20 @@ _RECONNECT_MAX_S: Final = 1.0
 
 
 class Follower:
-    """Call `inspect()`, `claim()` and `run()`, in that order."""
+    """Call `inspect()`, `claim_target()` and `run()`, in that order."""
 
     def __init__(
-        self, source: ImportEndpoint, target: ImportEndpoint, screen: Screen, *, should_verify: bool
+        self,
+        source: ImportEndpoint,
+        target: ImportEndpoint,
+        screen: CommandOutput,
+        *,
+        should_verify: bool,
     ) -> None:
         self.progress = Progress()
         #: The number of keys on the source, and a description of the data in the target.
-        self.source_keys = 0
-        self.target_contents = ""
+        self.source_key_count = 0
+        self.target_data_description = ""
         self._source = source
         self._target = target
         self._screen = screen
@@ -95,60 +100,66 @@ class Follower:
         self._copier = Copier(source, target)
         self._backlog = Backlog(UNKNOWN_TIME, has_tracking=True)
         self._marker = ImportMarker(str(source.seed), secrets.token_hex(8))
-        self._saved_at = self._clients_checked_at = self._seed_checked_at = UNKNOWN_TIME
+        self._marker_saved_at = self._clients_checked_at = self._seed_checked_at = UNKNOWN_TIME
         #: The marker that this follower resumes from.
         self._resumed_marker: ImportMarker | None = None
         #: A failover of the target can bring back the marker of the previous follower.
         self._own_follower_ids = {self._marker.follower}
         self._has_confirmed_cutover = False
         self._tracking_links: list[Link] = []
-        self._counted_commands = frozenset({POLL_COMMAND})
+        self._counted_commands = frozenset({STATS_RESET_SENTINEL_COMMAND})
         self._databases: set[int] = set()
         self._target_run_ids: set[str] = set()
-        self._evictions: dict[str, int] = {}
-        self._target_counters: dict[str, dict[str, int]] = {}
-        self._pass_steps: Iterator[bool] = iter(())
+        self._target_eviction_counts: dict[str, int] = {}
+        self._target_command_counters: dict[str, dict[str, int]] = {}
+        self._full_copy_generator: Iterator[bool] = iter(())
         self._is_verifying = False
         self._warnings: set[str] = set()
 
     # --- starting ---------------------------------------------------------------------------------
 
-    def inspect(self, *, should_replace: bool) -> None:
+    def check_preconditions(self, *, should_replace: bool) -> None:
         """Check that the import is possible and safe, without writing anything."""
         source, target = self._source, self._target
         source.open(_SOURCE_CLIENT_NAME)
-        target.open(WRITER_NAME_PREFIX + self._marker.follower)
+        target.open(FOLLOWER_CLIENT_NAME_PREFIX + self._marker.follower)
         check_distinct_servers(source, target)
         if source.call("EXISTS", MARKER_KEY):
-            raise ClassifiedError(
+            raise AdminErrorWithKind(
                 "loop",
                 f"the source {source.seed} is itself the target of an import",
                 "end that import first: "
-                + source.access.command("import", source.seed, "--finish"),
+                + source.connection_options.hint_command_line("import", source.seed, "--finish"),
             )
         previous = read_marker(target)
         if keys := sum(sum(counts.values()) for counts in target.key_counts().values()):
-            self.target_contents = format_count(keys, "key")
+            self.target_data_description = format_count(keys, "key")
         elif (
             libraries := target.all_function_libraries().items()
             - source.all_function_libraries().items()
         ):
-            self.target_contents = format_count(len(libraries), "function library")
+            self.target_data_description = format_count(len(libraries), "function library")
         if previous:
             self._own_follower_ids.add(previous.follower)
         if not should_replace:
             name = self._marker.source
             check_resumable(
-                previous, name, self.target_contents, was_finished=was_import_finished(target, name)
+                previous,
+                name,
+                self.target_data_description,
+                was_finished=was_import_finished(target, name),
             )
             self._resumed_marker = previous
-        if any(POLL_COMMAND not in counts for counts in self._read_source().values()):
+        if any(
+            STATS_RESET_SENTINEL_COMMAND not in counts
+            for counts in self._refresh_source_info().values()
+        ):
             raise unexpected_reply_error("INFO has no commandstats, so writes can't be detected")
         for database in self._databases:
             for address in target.primaries:
                 target.link(address, database)
 
-    def claim(self) -> None:
+    def claim_target(self) -> None:
         """Write the marker, which also stops any other follower."""
         if self._resumed_marker:
             # Updating the existing marker fails if the import was finished in the meantime.
@@ -169,13 +180,13 @@ class Follower:
                     while True:
                         self._run_round()
                         pause_s, last_failure = _RECONNECT_MIN_S, ""
-                except RetryError as failure:
+                except TransientImportError as failure:
                     self.progress.state = "reconnecting"
                     # `--finish` closes the connections of a follower that has confirmed.
                     if str(failure) != last_failure and not self._has_confirmed_cutover:
                         self._screen.print_progress(f"{failure}; reconnecting", "yellow")
                         last_failure = str(failure)
-                except ClassifiedError as failure:
+                except AdminErrorWithKind as failure:
                     if failure.kind == "marker-gone" and self._has_confirmed_cutover:
                         return
                     raise
@@ -186,11 +197,11 @@ class Follower:
 
     def _connect(self) -> None:
         source, target, progress = self._source, self._target, self.progress
-        name = WRITER_NAME_PREFIX + secrets.token_hex(8)
+        name = FOLLOWER_CLIENT_NAME_PREFIX + secrets.token_hex(8)
         target.open(name)
         if self._target_run_ids - target.run_ids:
             # A new primary may be missing writes of any age.
-            progress.synced_at = UNKNOWN_TIME
+            progress.synced_up_to_time = UNKNOWN_TIME
         self._target_run_ids = target.run_ids
         # `--finish` deletes the marker and then closes the named connections. Checking the marker
         # after naming a connection therefore guarantees that it can't write after the cutover.
@@ -204,17 +215,26 @@ class Follower:
             )
         source.open(_SOURCE_CLIENT_NAME)
         commands = source.link(next(iter(source.primaries))).call("COMMAND")
-        self._counted_commands = frozenset({POLL_COMMAND, *parse_write_commands(commands)})
-        self._backlog = Backlog(progress.synced_at, has_tracking=self._enable_tracking())
-        self._copier.prepare(self._backlog.streams)
-        self._pass_steps, self._is_verifying = iter(()), False
-        progress.state, progress.feed = "copying", "tracking" if self._tracking_links else "scan"
+        self._counted_commands = frozenset(
+            {STATS_RESET_SENTINEL_COMMAND, *parse_write_commands(commands)}
+        )
+        self._backlog = Backlog(progress.synced_up_to_time, has_tracking=self._enable_tracking())
+        self._copier.read_target_size_limits(self._backlog.stream_checksums)
+        self._full_copy_generator, self._is_verifying = iter(()), False
+        progress.state, progress.change_detection_mode = (
+            "copying",
+            "tracking" if self._tracking_links else "scan",
+        )
 
     def _enable_tracking(self) -> bool:
         """Enable client tracking on every primary, and return whether that is permitted."""
         # The server only limits the output buffers of subscribers. Without SUBSCRIBE, it would
         # buffer invalidations for a hanging follower until it runs out of memory.
-        commands = (("HELLO", "3"), ("SUBSCRIBE", _CHANNEL), ("CLIENT", "TRACKING", "ON", "BCAST"))
+        commands = (
+            ("HELLO", "3"),
+            ("SUBSCRIBE", _TRACKING_PUBSUB_CHANNEL),
+            ("CLIENT", "TRACKING", "ON", "BCAST"),
+        )
         self._tracking_links = []
         for address in self._source.primaries:
             self._tracking_links.append(feed := self._source.open_push_link(address))
@@ -243,9 +263,11 @@ class Follower:
     def _on_push(self, parts: list[Reply]) -> None:
         match parts:
             case [b"invalidate", keys]:
-                self._backlog.invalidate(None if keys is None else map(as_bytes, as_list(keys)))
+                self._backlog.record_invalidation(
+                    None if keys is None else map(as_bytes, as_list(keys))
+                )
 
-    def _poll(self) -> None:
+    def _poll_source_changes(self) -> None:
         """Add every write that the source acknowledged before this call to the backlog."""
         started_at = monotonic()
         for feed in self._tracking_links:
@@ -253,7 +275,7 @@ class Follower:
         for feed in self._tracking_links:
             feed.raise_if_error(["PING"], feed.read()[0])
         known = self._marker
-        counters = self._read_source()
+        counters = self._refresh_source_info()
         if loss := describe_lost_keys(known.shards, self._marker.shards):
             self._marker = evolve(known, loss=loss)
             self._save_marker()
@@ -264,16 +286,16 @@ class Follower:
             self._copier.copy_function_libraries()
             self._backlog.has_stale_libraries = False
 
-    def _read_source(self) -> CommandCounters:
+    def _refresh_source_info(self) -> CommandCounters:
         """Update the source's databases and shards, and return its command counters."""
-        infos = self._source.inspect("keyspace", "commandstats")
+        infos = self._source.read_info_and_check_topology("keyspace", "commandstats")
         shards = []
         for address, primary in self._source.primaries.items():
-            counts = key_counts(infos[address])
+            counts = key_counts_by_database(infos[address])
             self._databases |= counts.keys()
             shards.append(SourceShard(primary.run_id, primary.slots.text(), sum(counts.values())))
         self._marker = evolve(self._marker, shards=shards)
-        self.source_keys = sum(shard.keys for shard in shards)
+        self.source_key_count = sum(shard.keys for shard in shards)
         return {
             address: command_call_counts(info, self._counted_commands)
             for address, info in infos.items()
@@ -282,41 +304,43 @@ class Follower:
     def _check_blocked_clients(self, *, is_cutover: bool) -> None:
         if is_cutover or monotonic() - self._clients_checked_at >= _INFO_CLIENTS_INTERVAL_S:
             self._clients_checked_at = monotonic()
-            for info in self._source.inspect("clients").values():
+            for info in self._source.read_info_and_check_topology("clients").values():
                 self._backlog.had_blocked_clients |= info.get("blocked_clients") != "0"
         if is_cutover:
             self._backlog.prepare_cutover()
 
-    def _check_seed(self) -> None:
+    def _check_source_identity(self) -> None:
         # A cluster's seed is only checked at the cutover, because it may be down for a long time.
         if (
             not self._source.is_cluster
             and monotonic() - self._seed_checked_at >= _SEED_CHECK_INTERVAL_S
         ):
-            self._source.check_seed()
+            self._source.check_seed_identity()
             self._seed_checked_at = monotonic()
 
-    def _check_target(self) -> None:
+    def _check_target_lost_keys(self) -> None:
         """Raise an error if the target has evicted keys, and request a pass if it was flushed."""
-        for address, info in self._target.inspect("stats", "commandstats").items():
+        for address, info in self._target.read_info_and_check_topology(
+            "stats", "commandstats"
+        ).items():
             run_id = self._target.primaries[address].run_id
-            counts = command_call_counts(info, _WATCHED_TARGET_COMMANDS)
-            before = self._target_counters.get(run_id)
-            if before is not None and any(compare_counters(before, counts)):
-                self._backlog.full_scans.request(UNKNOWN_TIME)
-            self._target_counters[run_id] = counts
+            counts = command_call_counts(info, _TARGET_FLUSH_COMMANDS)
+            before = self._target_command_counters.get(run_id)
+            if before is not None and any(diff_command_counters(before, counts)):
+                self._backlog.full_scan_schedule.request(UNKNOWN_TIME)
+            self._target_command_counters[run_id] = counts
             evictions = parse_leading_int(info.get("evicted_keys", "0"))
-            if (new := evictions - self._evictions.get(run_id, evictions)) > 0:
+            if (new := evictions - self._target_eviction_counts.get(run_id, evictions)) > 0:
                 text = f"the target {address} is full, and has evicted {format_count(new, 'key')}"
-                raise ClassifiedError("target-full", text, ADD_MEMORY_HINT)
-            self._evictions[run_id] = evictions
+                raise AdminErrorWithKind("target-full", text, ADD_MEMORY_HINT)
+            self._target_eviction_counts[run_id] = evictions
 
     def _save_marker(self) -> None:
         """Update the marker, or raise an error if this follower may no longer write."""
         found = read_marker(self._target)
         if found and found.follower not in self._own_follower_ids:
             self._has_confirmed_cutover = False
-            raise ClassifiedError(
+            raise AdminErrorWithKind(
                 "marker-gone",
                 f"another follower has taken over the import into {self._target.seed}",
                 "run only one follower for each target",
@@ -324,14 +348,14 @@ class Follower:
         if not (found and self._target.call("SET", MARKER_KEY, self._marker.encode(), "XX")):
             if not self._has_confirmed_cutover:
                 # The marker may have been evicted.
-                self._check_target()
-            raise ClassifiedError(
+                self._check_target_lost_keys()
+            raise AdminErrorWithKind(
                 "marker-gone",
                 f"the key {MARKER_KEY.decode()} no longer exists: the import was ended with "
                 "--force, or the target lost its data",
                 "if no clients use the target, start again with --follow --replace",
             )
-        self._saved_at = monotonic()
+        self._marker_saved_at = monotonic()
 
     def _save_cutover_response(self, request: str, reason: str) -> None:
         """Save the response to `--finish`."""
@@ -348,27 +372,27 @@ class Follower:
         request = as_text(self._target.call("GET", FINISH_REQUEST_KEY) or b"")
         if self._has_confirmed_cutover and request != self._marker.request:
             self._save_cutover_response("", "")
-        self._poll()
+        self._poll_source_changes()
         if not self._has_confirmed_cutover:
             self._check_blocked_clients(is_cutover=request not in ("", self._marker.request))
-            self._check_seed()
-            self._check_target()
+            self._check_source_identity()
+            self._check_target_lost_keys()
             self._copy_changes(is_urgent=bool(request))
             self._update_progress()
             # A pass gets at least half of the time, so that it ends under any load.
             now = monotonic()
-            self._advance_pass(
-                now + max(_ROUND_INTERVAL_S, now - started_at), is_urgent=bool(request)
+            self._continue_full_copy(
+                now + max(_SYNC_ROUND_INTERVAL_S, now - started_at), is_urgent=bool(request)
             )
             self._update_progress()
         reason = self._not_ready_reason() if request else ""
         is_unchanged = (request, reason) == (self._marker.request, self._marker.obstacle)
-        if not is_unchanged or monotonic() - self._saved_at >= _MARKER_SAVE_INTERVAL_S:
+        if not is_unchanged or monotonic() - self._marker_saved_at >= _MARKER_SAVE_INTERVAL_S:
             self._save_cutover_response(request, reason)
-        time.sleep(max(0.0, started_at + _ROUND_INTERVAL_S - monotonic()))
+        time.sleep(max(0.0, started_at + _SYNC_ROUND_INTERVAL_S - monotonic()))
 
     def _update_progress(self) -> None:
-        self.progress.synced_at = self._backlog.synced_at
+        self.progress.synced_up_to_time = self._backlog.synced_up_to_time
         self.progress.keys_waiting = self._backlog.keys_waiting
         self.progress.keys_copied = self._copier.keys_copied
 
@@ -378,18 +402,24 @@ class Follower:
             return reason
         if self._is_verifying:
             return "the follower is still verifying keys"
-        if any(each.view and each.view.open_slots for each in self._target.primaries.values()):
+        if any(
+            each.topology_view and each.topology_view.open_slots
+            for each in self._target.primaries.values()
+        ):
             # A pass can miss obsolete keys that move between nodes while it scans them.
             return "a slot of the target is being migrated"
-        reason = self._source.check_seed() or wait_for_replicas(self._target)
-        self._check_target()
+        reason = self._source.check_seed_identity() or wait_for_replicas(self._target)
+        self._check_target_lost_keys()
         return reason or self._backlog.not_ready_reason()
 
     def _copy_changes(self, *, is_urgent: bool) -> None:
         backlog = self._backlog
         deadline = monotonic() + _TIME_SLICE_S
-        while (keys := backlog.dirty.next_batch()) and monotonic() < deadline:
-            sizes = {database: self._source.sizes(database, keys) for database in self._databases}
+        while (keys := backlog.dirty_keys.next_batch()) and monotonic() < deadline:
+            sizes = {
+                database: self._source.estimate_key_sizes(database, keys)
+                for database in self._databases
+            }
             # Keep the order of the queue, which determines the lag.
             for key in keys:
                 if (
@@ -400,13 +430,13 @@ class Follower:
                         del each[key]
             for database, small in sizes.items():
                 self._copier.copy_with_sizes(database, small)
-            backlog.dirty.remove(keys)
+            backlog.dirty_keys.remove(keys)
         deadline = monotonic() + _TIME_SLICE_S
-        while (now := monotonic()) < deadline and backlog.is_paced_work_due(
+        while (now := monotonic()) < deadline and backlog.is_throttled_copy_due(
             now, is_urgent=is_urgent
         ):
             self._copy_large_keys_and_streams()
-            backlog.delay_paced_work(now, monotonic())
+            backlog.delay_throttled_copy(now, monotonic())
 
     def _copy_large_keys_and_streams(self) -> None:
         """Copy one batch of large keys, and one batch of streams."""
@@ -421,38 +451,40 @@ class Follower:
             self._copier.copy(database, keys, is_sweep=True)
         self._backlog.finish_stream_batch()
 
-    def _advance_pass(self, deadline: float, *, is_urgent: bool) -> None:
+    def _continue_full_copy(self, deadline: float, *, is_urgent: bool) -> None:
         is_repetition = not self._tracking_links and self.progress.state == "following"
-        is_early = monotonic() < self.progress.step_started_at + _SCAN_INTERVAL_S
-        if self._backlog.full_scans.can_start and (is_urgent or not (is_repetition and is_early)):
-            self._backlog.full_scans.start()
-            self._pass_steps, self._is_verifying = self._full_copy_pass(), False
-            self.progress.passes += 1
+        is_early = monotonic() < self.progress.phase_started_at + _SCAN_INTERVAL_S
+        if self._backlog.full_scan_schedule.can_start and (
+            is_urgent or not (is_repetition and is_early)
+        ):
+            self._backlog.full_scan_schedule.start()
+            self._full_copy_generator, self._is_verifying = self._full_copy_pass(), False
+            self.progress.full_copy_count += 1
             self.progress.state = "following" if is_repetition else "copying"
-        while next(self._pass_steps, False) and monotonic() < deadline:
+        while next(self._full_copy_generator, False) and monotonic() < deadline:
             pass
 
     def _full_copy_pass(self) -> Iterator[bool]:
         """Copy everything, yielding after each batch. Deletions come first, to free memory."""
         source, progress = self._source, self.progress
-        progress.start_step(self.source_keys, monotonic())
+        progress.start_phase(self.source_key_count, monotonic())
         self._copier.copy_function_libraries()
         for database, keys in self._target.scan():
             is_used = database in self._databases
             self._copier.delete(database, source.missing_keys(database, keys) if is_used else keys)
             yield True
-        progress.start_step(self.source_keys, monotonic())
+        progress.start_phase(self.source_key_count, monotonic())
         for database, keys in source.scan():
             self._databases.add(database)
             self._copier.copy(database, keys)
-            progress.step_keys_done += len(keys)
+            progress.phase_keys_done += len(keys)
             yield True
         # The scans are only complete if no slots have moved and no keys were evicted.
-        source.inspect()
-        self._check_target()
-        self._backlog.full_scans.finish()
+        source.read_info_and_check_topology()
+        self._check_target_lost_keys()
+        self._backlog.full_scan_schedule.finish()
         self._update_progress()
-        if self._tracking_links and self._backlog.full_scans.is_pending:
+        if self._tracking_links and self._backlog.full_scan_schedule.is_pending:
             return
         if self._tracking_links and self._should_verify:
             yield from self._verify()
@@ -461,19 +493,19 @@ class Follower:
     def _verify(self) -> Iterator[bool]:
         progress = self.progress
         progress.state, self._is_verifying = "verifying", True
-        progress.start_step(self.source_keys, monotonic())
+        progress.start_phase(self.source_key_count, monotonic())
         for database, compared, different in compare_all(self._source, self._target):
             if different:
-                self._poll()
-                self._check_target()
+                self._poll_source_changes()
+                self._check_target_lost_keys()
                 for key in self._backlog.keys_expected_in_sync(database, different):
-                    raise ClassifiedError(
+                    raise AdminErrorWithKind(
                         "different",
                         f"the key {format_key(key)} in database {database} differs, although it "
                         "hasn't changed on the source",
                         "make sure that no client writes to the target, then run the command again",
                     )
             progress.keys_verified += compared
-            progress.step_keys_done += compared
+            progress.phase_keys_done += compared
             yield True
         self._is_verifying = False

@@ -18,25 +18,28 @@ from ....node.client.channel import (
 )
 from ....slots.address import Address
 from ..connection import ConnectionOptions
-from ..failures import ClassifiedError
-from .errors import RetryError, error_for_reply, is_temporary_error
+from ..failures import AdminErrorWithKind
+from .errors import TransientImportError, error_for_reply, is_temporary_error
 
 #: Values of this size are sent on their own, directly from the buffer that holds them.
 HUGE_VALUE_BYTES: Final = 1 << 20
 _CHUNK_BYTES: Final = 1 << 18
 #: Timeouts are extended on the assumption that DUMP and RESTORE are at least this fast.
-_BYTES_PER_SECOND_MIN: Final = 2 << 20
+_ASSUMED_MIN_BYTES_PER_SECOND: Final = 2 << 20
 
 
 class Link:
-    """A connection to one node. Network failures raise RetryError, and it never reconnects."""
+    """A connection to one node.
+
+    Network failures raise TransientImportError, and it never reconnects.
+    """
 
     def __init__(self, role: str, address: Address, access: ConnectionOptions) -> None:
         self.label = f"the {role} {address}"
         self.on_push: Callable[[list[Reply]], None] = lambda parts: None
         self._timeout_s = access.timeout_s
-        self._channel = Channel()
-        self._answers: deque[PipelineReplies] = deque()
+        self._resp_parser = Channel()
+        self._pipeline_replies: deque[PipelineReplies] = deque()
         with self._translate_network_errors():
             self._socket = access.open(address)
 
@@ -67,50 +70,52 @@ class Link:
         with self._translate_network_errors():
             if len(pipelines) == 1 and _has_huge_argument(pipelines[0][-1]):
                 # The channel only has to count the replies. Encoding would copy the value twice.
-                self._channel.send(*(command[:1] for command in pipelines[0]))
+                self._resp_parser.encode_pipeline(*(command[:1] for command in pipelines[0]))
                 chunks = [chunk for command in pipelines[0] for chunk in _encode_chunks(command)]
             else:
-                chunks = [b"".join([self._channel.send(*each)[1] for each in pipelines])]
+                chunks = [
+                    b"".join([self._resp_parser.encode_pipeline(*each)[1] for each in pipelines])
+                ]
             for chunk in chunks:
                 for part in split_for_sending(chunk):
                     self._socket.sendall(part)
 
     def read(self, size: int = 0) -> list[Reply]:
         """Return the replies to the oldest pipeline, which processes about `size` bytes."""
-        if not self._answers:
+        if not self._pipeline_replies:
             with self._translate_network_errors():
-                self._socket.settimeout(self._timeout_s + size / _BYTES_PER_SECOND_MIN)
-                while not self._answers:
+                self._socket.settimeout(self._timeout_s + size / _ASSUMED_MIN_BYTES_PER_SECOND)
+                while not self._pipeline_replies:
                     self._receive()
-        return self._answers.popleft().replies
+        return self._pipeline_replies.popleft().replies
 
     def release_buffer(self) -> None:
         """Free the parser's buffer, which is as large as the last reply. None may be pending."""
-        self._channel = Channel()
+        self._resp_parser = Channel()
 
     def _receive(self) -> None:
         data = self._socket.recv(_CHUNK_BYTES)
         if not data:
             raise ConnectionError("the server closed the connection")
-        for event in self._channel.receive(data):
+        for event in self._resp_parser.receive(data):
             if isinstance(event, Push):
                 self.on_push(event.parts)
             else:
-                self._answers.append(event)
+                self._pipeline_replies.append(event)
 
     @contextlib.contextmanager
     def _translate_network_errors(self) -> Iterator[None]:
         try:
             yield
         except ssl.SSLCertVerificationError as failure:
-            raise ClassifiedError(
+            raise AdminErrorWithKind(
                 "unreachable",
                 f"the certificate of {self.label} was rejected: {failure.verify_message}",
                 "use --cacert for a private CA, and the host name that is in the certificate",
             ) from None
         except (OSError, UnicodeError, hiredis.ProtocolError) as failure:
             reason = getattr(failure, "strerror", None) or failure
-            raise RetryError(
+            raise TransientImportError(
                 f"the connection to {self.label} failed: {reason}",
                 is_disconnection=isinstance(failure, ConnectionError | ssl.SSLError),
             ) from None

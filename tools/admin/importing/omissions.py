@@ -6,30 +6,36 @@ from typing import Final
 import hiredis
 
 from ..screen import format_count
+from .endpoint import ImportEndpoint
 from .parsing import Info, as_text, parse_leading_int
-from .side import ImportEndpoint
 
 #: Expiration times are copied as timestamps, so the clocks must agree.
 _CLOCK_DIFFERENCE_MAX_S: Final = 2
-_LIST_COMMANDS: Final = {"ACL users": ("ACL", "USERS"), "search indexes": ("FT._LIST",)}
+_UNCOPIED_STATE_LIST_COMMANDS: Final = {
+    "ACL users": ("ACL", "USERS"),
+    "search indexes": ("FT._LIST",),
+}
 
 
 def uncopied_state_warnings(source: ImportEndpoint, target: ImportEndpoint) -> Iterator[str]:
     """Yield a warning for everything that the operator has to set up on the target."""
-    for label, command in _LIST_COMMANDS.items():
-        names = _list_names(source, command)
+    for label, command in _UNCOPIED_STATE_LIST_COMMANDS.items():
+        names = _names_listed_by_command(source, command)
         if names is None:
             yield f"{label} aren't copied, and the source doesn't permit {' '.join(command)}"
-        elif missing := names - (_list_names(target, command) or set()) - {"default"}:
+        elif missing := names - (_names_listed_by_command(target, command) or set()) - {"default"}:
             yield f"{label} aren't copied; the target is missing {', '.join(sorted(missing))}"
     # Only `~*` matches the empty name, so this detects every restriction.
-    if isinstance(source.run(0, {b"": ("EXISTS", b"")}, ("NOPERM",))[b""], hiredis.ReplyError):
+    if isinstance(
+        source.run_per_key(0, {b"": ("EXISTS", b"")}, ("NOPERM",))[b""], hiredis.ReplyError
+    ):
         yield (
             "the source's user doesn't have the rule ~*; new keys that it can't read, such as one "
             "with an empty name, may go unnoticed"
         )
     source_info, target_info = (
-        next(iter(side.inspect("server", "memory").values())) for side in (source, target)
+        next(iter(side.read_info_and_check_topology("server", "memory").values()))
+        for side in (source, target)
     )
     if scripts := _info_int(source_info, "number_of_cached_scripts"):
         yield (
@@ -53,7 +59,7 @@ def _info_int(info: Info, name: str) -> int:
     return parse_leading_int(info.get(name, "0"))
 
 
-def _list_names(side: ImportEndpoint, command: tuple[str, ...]) -> set[str] | None:
+def _names_listed_by_command(side: ImportEndpoint, command: tuple[str, ...]) -> set[str] | None:
     """Return the names that a command lists, or None if the user may not run it."""
     reply = side.link(next(iter(side.primaries))).try_call(*command)
     if isinstance(reply, list):

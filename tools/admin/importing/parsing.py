@@ -51,7 +51,7 @@ def parse_leading_int(text: str) -> int:
     return int(digits)
 
 
-def key_counts(info: Info) -> dict[int, int]:
+def key_counts_by_database(info: Info) -> dict[int, int]:
     """Return the number of keys in each database that has any."""
     names = (name for name in info if name.startswith("db") and name[2:].isdecimal())
     return {int(name[2:]): keys for name in names if (keys := parse_leading_int(info[name]))}

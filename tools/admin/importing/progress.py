@@ -9,7 +9,7 @@ from typing import Final
 
 from attrs import define
 
-from ..screen import Json, Screen, format_count
+from ..screen import CommandOutput, Json, format_count
 from .backlog import UNKNOWN_TIME
 
 _REPORT_INTERVAL_S: Final = 0.5
@@ -21,30 +21,30 @@ class Progress:
     """The values that are reported. Only the follower's thread changes them."""
 
     state: str = "copying"
-    feed: str = "tracking"
-    synced_at: float = UNKNOWN_TIME
-    passes: int = 0
+    change_detection_mode: str = "tracking"
+    synced_up_to_time: float = UNKNOWN_TIME
+    full_copy_count: int = 0
     keys_copied: int = 0
     keys_waiting: int = 0
     keys_verified: int = 0
     #: The start of the current pass or verification, and the keys that it has and will have read.
-    step_started_at: float = 0.0
-    step_keys_done: int = 0
-    step_keys_total: int = 0
+    phase_started_at: float = 0.0
+    phase_keys_done: int = 0
+    phase_keys_total: int = 0
 
-    def start_step(self, total: int, now: float) -> None:
-        self.step_started_at, self.step_keys_done, self.step_keys_total = now, 0, total
+    def start_phase(self, total: int, now: float) -> None:
+        self.phase_started_at, self.phase_keys_done, self.phase_keys_total = now, 0, total
 
     def lag_ms(self, now: float) -> int | None:
-        synced_at = self.synced_at
+        synced_at = self.synced_up_to_time
         return None if synced_at == UNKNOWN_TIME else max(0, math.ceil(1000 * (now - synced_at)))
 
     def as_json(self, now: float) -> dict[str, Json]:
         return {
             "state": self.state,
-            "feed": self.feed,
+            "feed": self.change_detection_mode,
             "lag_ms": self.lag_ms(now),
-            "passes": self.passes,
+            "passes": self.full_copy_count,
             "keys_copied": self.keys_copied,
             "keys_waiting": self.keys_waiting,
             "keys_verified": self.keys_verified,
@@ -52,10 +52,10 @@ class Progress:
 
     def text(self, now: float) -> str:
         parts = [f"{format_count(self.keys_copied, 'key')} copied"]
-        done, total = self.step_keys_done, self.step_keys_total
+        done, total = self.phase_keys_done, self.phase_keys_total
         if self.state in ("copying", "verifying") and 0 < done < total:
-            remaining_s = math.ceil((now - self.step_started_at) * (total - done) / done)
-            parts += [f"{100 * done // total}% of pass {self.passes}"]
+            remaining_s = math.ceil((now - self.phase_started_at) * (total - done) / done)
+            parts += [f"{100 * done // total}% of pass {self.full_copy_count}"]
             parts += [f"about {remaining_s // 60}:{remaining_s % 60:02} remaining"]
         if self.keys_waiting:
             parts.append(f"{self.keys_waiting:,} waiting")
@@ -65,7 +65,7 @@ class Progress:
 
 
 @contextlib.contextmanager
-def report_progress(progress: Progress, screen: Screen) -> Iterator[None]:
+def report_progress(progress: Progress, screen: CommandOutput) -> Iterator[None]:
     """Print the progress at regular intervals."""
     stopped = threading.Event()
 
@@ -76,7 +76,7 @@ def report_progress(progress: Progress, screen: Screen) -> Iterator[None]:
             while not stopped.is_set():
                 now = time.monotonic()
                 if screen.is_json:
-                    screen.line(progress.as_json(now))
+                    screen.print_json_line(progress.as_json(now))
                 elif progress.state != state or now - shown_at >= _TEXT_REPORT_INTERVAL_S:
                     state, shown_at = progress.state, now
                     screen.print_progress(progress.text(now))

@@ -18,7 +18,7 @@ from pathlib import Path
 from ...common.wire import CallError
 from ...local.server_process import CLUSTRIO, REDIS, ServerProcess, StartError
 from . import measure
-from .conditions import CONDITIONS, compare_conditions
+from .conditions import SCENARIOS, compare_scenarios
 from .features import FEATURES, FeatureBenchmark
 from .memory import compare_memory_per_element, compare_memory_per_key
 from .report import (
@@ -35,7 +35,7 @@ from .workloads import BUILD_GOALS, STARTUP_GOAL, WORKLOADS, Workload
 
 _QUICK_SCALE = 0.15
 #: Set a memory limit, because memory accounting is part of the cost of a write.
-_PRODUCTION_OPTIONS = ("--maxmemory", "2gb", "--maxmemory-policy", "allkeys-lru")
+_MAXMEMORY_OPTIONS = ("--maxmemory", "2gb", "--maxmemory-policy", "allkeys-lru")
 
 
 def _parse_args(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -102,7 +102,7 @@ def _compare_workloads(
     scale = _QUICK_SCALE if options.quick else 1.0
     with ExitStack() as stack:
         servers = [
-            stack.enter_context(ServerProcess(each, _PRODUCTION_OPTIONS)) for each in commands
+            stack.enter_context(ServerProcess(each, _MAXMEMORY_OPTIONS)) for each in commands
         ]
         for server in servers:
             measure.pin_to_cpu(server, processor)
@@ -140,11 +140,11 @@ def _compare_all(
     if processor is None:
         print_progress("only one CPU: the load generator competes with the server")
     yield from _compare_workloads(commands, options, processor)
-    conditions = [each for each in CONDITIONS if re.search(options.only, each.name, re.I)]
+    conditions = [each for each in SCENARIOS if re.search(options.only, each.name, re.I)]
     if conditions and (options.only or not options.quick):
         print_progress(f"{len(conditions)} conditions, each on fresh servers")
         scale = _QUICK_SCALE if options.quick else 1.0
-        yield from compare_conditions(commands, conditions, processor, options.rounds, scale)
+        yield from compare_scenarios(commands, conditions, processor, options.rounds, scale)
     yield from _compare_memory_and_startup(commands, options)
 
 
@@ -152,7 +152,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = _parse_args(sys.argv[1:] if arguments is None else arguments)
     options.rounds = options.rounds or (3 if options.quick else 5)
     commands = [tuple(shlex.split(text)) for text in options.server] or [
-        *(REDIS, *measure.installed_engines(), CLUSTRIO)
+        *(REDIS, *measure.installed_server_commands(), CLUSTRIO)
     ]
     # Allow bytecode caching, so that servers start as they would for a user.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)

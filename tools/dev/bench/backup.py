@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from ...local.cluster import LocalCluster
-from ...local.internal_options import NO_RELAY
+from ...local.internal_options import NO_RELAY_OPTIONS
 from ..workloads.backup import backup_and_restore, fill_cluster
 from .report import render_table
 
@@ -46,7 +46,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.durable:
         directives |= {"cluster-durable": "yes", "appendonly": "yes"}
     rows = [["slots move", "keys missing", "counters", "pauses (ms)", "longest write (ms)"]]
-    common: dict[str, Any] = {"mode": "processes", "_internal": NO_RELAY, "node_timeout_ms": 15_000}
+    common: dict[str, Any] = {
+        "mode": "processes",
+        "_internal": NO_RELAY_OPTIONS,
+        "node_timeout_ms": 15_000,
+    }
     with (
         tempfile.TemporaryDirectory() as directory,
         LocalCluster(3, 1, server=options.server, options=directives, **common) as cluster,

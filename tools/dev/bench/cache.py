@@ -27,7 +27,7 @@ from ..workloads.cache_clients import LOAD_DURATION_S, ClientProcess, running_cl
 from ..workloads.cache_libraries import LIBRARIES, AsyncGetter, Library
 from ..workloads.cache_races import count_stale_reads
 from .cache_faults import (
-    hot_key_busy_ms,
+    hot_key_overload_duration_ms,
     local_copy_staleness_ms,
     measure_fencing,
     measure_lost_writes,
@@ -45,9 +45,9 @@ class BenchmarkSize:
     clients: int
     processes: int
     #: How long the database is down.
-    outage_s: float
+    database_outage_s: float
     reads: int
-    changes: int
+    value_change_count: int
     writes: int
     failovers: int
     #: The number of times that each process acquires the lock.
@@ -63,7 +63,7 @@ QUICK_SIZE: Final = BenchmarkSize(400, 2, 2.0, 2_000, 50, 2_000, 3, 5)
 
 def measure_stampede(library: Library, clients: int, processes: int) -> Mapping[str, float]:
     """Measure a stampede: all clients request a missing value that takes 0.2 s to load."""
-    with ServerProcess(library.server) as server:
+    with ServerProcess(library.server_command) as server:
         url = f"redis://127.0.0.1:{server.port}"
         with running_client_processes(
             *(ClientProcess(library, url, "k", clients // processes) for _ in range(processes))
@@ -75,9 +75,9 @@ def measure_stampede(library: Library, clients: int, processes: int) -> Mapping[
     return {"loads": sum(loads for _, loads in answers), "p99 ms": waits[len(waits) * 99 // 100]}
 
 
-def takeover(library: Library) -> Mapping[str, float]:
+def measure_loader_crash_recovery(library: Library) -> Mapping[str, float]:
     """Measure the wait after `kill -9` of the loading process, excluding the load time."""
-    with ServerProcess(library.server) as server:
+    with ServerProcess(library.server_command) as server:
         url = f"redis://127.0.0.1:{server.port}"
         loader, others = (
             ClientProcess(library, url, "k", 1, hangs=True),
@@ -121,11 +121,14 @@ def measure_invalidation_race(library: Library) -> Mapping[str, float]:
         answers.append(await value("k"))
 
     with (
-        ServerProcess(library.server) as server,
+        ServerProcess(library.server_command) as server,
         contextlib.closing(LocalConnection(server.port)) as caller,
     ):
         url = f"redis://127.0.0.1:{server.port}"
-        anyio.run(partial(library.use, url, load, 3600, run), backend=library.backend)
+        anyio.run(
+            partial(library.run_with_cached_function, url, load, 3600, run),
+            backend=library.anyio_backend,
+        )
     return {"old value stays": answers.count("old")}
 
 
@@ -155,9 +158,12 @@ def measure_database_outage(library: Library, duration_s: float) -> Mapping[str,
                     failures += 1
             await anyio.sleep(0.01)
 
-    with ServerProcess(library.server) as server:
+    with ServerProcess(library.server_command) as server:
         url = f"redis://127.0.0.1:{server.port}"
-        anyio.run(partial(library.use, url, load, 1, run), backend=library.backend)
+        anyio.run(
+            partial(library.run_with_cached_function, url, load, 1, run),
+            backend=library.anyio_backend,
+        )
     return {"failed reads in an outage, %": 100 * failures / reads}
 
 
@@ -170,9 +176,9 @@ async def _measure_clustrio_only(url: str, size: BenchmarkSize) -> Mapping[str, 
         stats[f"old values in {size.reads:,} reads during deletes"] = old
         stats["s for these reads"] = time.perf_counter() - started_at
     stats["local copy used after a change, p99, ms"] = await local_copy_staleness_ms(
-        url, size.changes
+        url, size.value_change_count
     )
-    stats["owner of a hot key busy for, ms"] = await hot_key_busy_ms(url)
+    stats["owner of a hot key busy for, ms"] = await hot_key_overload_duration_ms(url)
     return {
         **stats,
         **await measure_lost_writes(size.writes),
@@ -187,12 +193,15 @@ async def _measure_reads(cache: Cache, size: BenchmarkSize) -> Mapping[str, floa
 
     while (await near.explain(1))[1] != "local copy":
         pass
-    started_at, count = time.process_time(), 200 * size.changes
+    started_at, count = time.process_time(), 200 * size.value_change_count
     for _ in range(count):
         await near(1)
     local_us = 1e6 * (time.process_time() - started_at) / count
 
-    stale_ms = [await _stale_read_p99_ms(cache, 10 * size.changes, local) for local in (None, "1h")]
+    stale_ms = [
+        await _stale_read_p99_ms(cache, 10 * size.value_change_count, local)
+        for local in (None, "1h")
+    ]
 
     @cache.of("real:{key}", ttl="1h")
     async def real(key: int) -> int | Absent:
@@ -205,7 +214,7 @@ async def _measure_reads(cache: Cache, size: BenchmarkSize) -> Mapping[str, floa
     # The list of ids is read in the background.
     while (await real.explain(-1))[1] != "no such id":  # noqa: ASYNC110
         await anyio.sleep(0.01)
-    before, nonexistent_count = real.stats.loads, 10 * size.changes
+    before, nonexistent_count = real.stats.loads, 10 * size.value_change_count
     for key in range(1_000_000, 1_000_000 + nonexistent_count):
         await real(key)
     return {
@@ -281,9 +290,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
             continue
         found = {
             **measure_stampede(library, size.clients, size.processes),
-            **(takeover(library) if library.backend == "trio" or not options.quick else {}),
+            **(
+                measure_loader_crash_recovery(library)
+                if library.anyio_backend == "trio" or not options.quick
+                else {}
+            ),
             **measure_invalidation_race(library),
-            **measure_database_outage(library, size.outage_s),
+            **measure_database_outage(library, size.database_outage_s),
             **measure_lock_handover(library, size.lock_acquisitions),
         }
         results[library.name] = found

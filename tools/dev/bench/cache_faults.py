@@ -72,7 +72,7 @@ async def staleness_after_hang_s(url: str, process_id: int) -> float:
             os.kill(process_id, signal.SIGCONT)
 
 
-async def hot_key_busy_ms(url: str) -> float:
+async def hot_key_overload_duration_ms(url: str) -> float:
     """Return how long the node that owns a new hot key receives at least 1,000 reads/s.
 
     100 processes read the key 100,000 times per second, or as fast as the machine allows. A result
@@ -99,12 +99,12 @@ async def hot_key_busy_ms(url: str) -> float:
 
         async with anyio.create_task_group() as tasks:
             started_at = seen_at = busy_until = time.perf_counter()
-            seen = await _owner_read_count(cache)
+            seen = await _hot_key_server_read_count(cache)
             for function in functions:
                 tasks.start_soon(read, function)
             while seen_at < busy_until + 1:
                 await anyio.sleep(_POLL_INTERVAL_S)
-                count, now = await _owner_read_count(cache), time.perf_counter()
+                count, now = await _hot_key_server_read_count(cache), time.perf_counter()
                 if count - seen >= 1000 * (now - seen_at):
                     busy_until = now
                 seen, seen_at = count, now
@@ -112,8 +112,8 @@ async def hot_key_busy_ms(url: str) -> float:
     return 1000 * (busy_until - started_at)
 
 
-async def _owner_read_count(cache: Cache) -> int:
-    info = await cache._open_cache.store.call(b"hot:1", ["INFO", "commandstats"])
+async def _hot_key_server_read_count(cache: Cache) -> int:
+    info = await cache._cache_state.store.call(b"hot:1", ["INFO", "commandstats"])
     assert isinstance(info, bytes)
     found = re.search(rb"cmdstat_lease\|get:calls=(\d+)", info)
     return int(found[1]) if found else 0

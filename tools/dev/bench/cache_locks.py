@@ -23,7 +23,7 @@ from ..workloads.cache_libraries import Library, find_library
 
 #: Longer than any library's retry interval, so that the other process is waiting at the release.
 _HOLD_S: Final = 0.2
-_PAUSE_S: Final = 0.15
+_PAUSE_BETWEEN_HOLDS_S: Final = 0.15
 #: Pairs of acquisition and release times, on a clock that all processes share.
 HoldIntervals = list[tuple[float, float]]
 
@@ -42,9 +42,9 @@ async def _contend_for_lock(library: Library, port: int, acquisitions: int) -> N
                 async with lock():
                     acquired_at = time.perf_counter()
                     # Add jitter, so that the release isn't synchronized with the retries.
-                    await anyio.sleep(_HOLD_S + random.random() * _PAUSE_S)
+                    await anyio.sleep(_HOLD_S + random.random() * _PAUSE_BETWEEN_HOLDS_S)
                     times.append((acquired_at, time.perf_counter()))
-                await anyio.sleep(_PAUSE_S)
+                await anyio.sleep(_PAUSE_BETWEEN_HOLDS_S)
     print(json.dumps([times, pings]))
 
 
@@ -52,7 +52,10 @@ def measure_lock_handover(library: Library, acquisitions: int) -> Mapping[str, f
     """Measure the time from the release of a lock until another process acquires it."""
     if library.open_lock_factory is None:
         return {}
-    with ServerProcess(library.server) as server, closing(LocalConnection(server.port)) as caller:
+    with (
+        ServerProcess(library.server_command) as server,
+        closing(LocalConnection(server.port)) as caller,
+    ):
         args = [
             sys.executable,
             "-m",
@@ -79,5 +82,9 @@ def measure_lock_handover(library: Library, acquisitions: int) -> Mapping[str, f
 if __name__ == "__main__":
     library = find_library(sys.argv[1])
     anyio.run(
-        _contend_for_lock, library, int(sys.argv[2]), int(sys.argv[3]), backend=library.backend
+        _contend_for_lock,
+        library,
+        int(sys.argv[2]),
+        int(sys.argv[3]),
+        backend=library.anyio_backend,
     )

@@ -14,7 +14,7 @@ from attrs import evolve, frozen
 
 from ...common.wire import LocalConnection
 from ...local.server_process import ServerProcess, StartError
-from .measure import BenchmarkStats, measure_alternately, pin_to_cpu, run_load
+from .measure import BenchmarkStats, measure_alternately, pin_to_cpu, run_workload_without_setup
 from .report import Comparison, compare
 from .workloads import CPU_TIME_GOALS, VALUE_BYTES, Goal, Workload
 
@@ -24,11 +24,11 @@ _FULL_SYNC_TIMEOUT_S: Final = 30.0
 
 
 @frozen
-class ServerCondition:
+class BenchmarkScenario:
     """A configuration of the server, and the requests to send."""
 
     name: str
-    arguments: tuple[str, ...] = ()
+    server_options: tuple[str, ...] = ()
     command: tuple[str, ...] = _SET_COMMAND
     has_replica: bool = False
     pipeline: int = 16
@@ -37,72 +37,72 @@ class ServerCondition:
 #: 10 MB is enough for less than half of the 100,000 keys of the load.
 _FULL_CACHE_OPTIONS: Final = ("--maxmemory", "10mb", "--maxmemory-policy")
 _IO_THREADS_OPTIONS: Final = ("--io-threads", "2")
-_THREAD_GOALS: Final = (Goal("main_us", 0.5), Goal("cpu_us", 1.4))
+_IO_THREADS_GOALS: Final = (Goal("main_us", 0.5), Goal("cpu_us", 1.4))
 _SET_WITH_TTL: Final = (*_SET_COMMAND, "EX", "1000")
-CONDITIONS: Final = (
-    ServerCondition("SET -P 16, full cache, allkeys-lru", (*_FULL_CACHE_OPTIONS, "allkeys-lru")),
-    ServerCondition("SET -P 16, full cache, allkeys-lfu", (*_FULL_CACHE_OPTIONS, "allkeys-lfu")),
-    ServerCondition(
+SCENARIOS: Final = (
+    BenchmarkScenario("SET -P 16, full cache, allkeys-lru", (*_FULL_CACHE_OPTIONS, "allkeys-lru")),
+    BenchmarkScenario("SET -P 16, full cache, allkeys-lfu", (*_FULL_CACHE_OPTIONS, "allkeys-lfu")),
+    BenchmarkScenario(
         "SET -P 16, full cache, allkeys-random", (*_FULL_CACHE_OPTIONS, "allkeys-random")
     ),
-    ServerCondition(
+    BenchmarkScenario(
         "SET EX -P 16, full cache, volatile-lru",
         (*_FULL_CACHE_OPTIONS, "volatile-lru"),
         _SET_WITH_TTL,
     ),
-    ServerCondition(
+    BenchmarkScenario(
         "SET EX -P 16, full cache, volatile-ttl",
         (*_FULL_CACHE_OPTIONS, "volatile-ttl"),
         _SET_WITH_TTL,
     ),
-    ServerCondition(
+    BenchmarkScenario(
         "SET -P 16, maxmemory not reached",
         ("--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lru"),
     ),
-    ServerCondition("SET EX -P 16", command=_SET_WITH_TTL),
-    ServerCondition("SET -P 16, replica and log", ("--appendonly", "yes"), has_replica=True),
-    ServerCondition("SET, two threads beside one", _IO_THREADS_OPTIONS, pipeline=1),
-    ServerCondition("SET -P 16, two threads beside one", _IO_THREADS_OPTIONS),
+    BenchmarkScenario("SET EX -P 16", command=_SET_WITH_TTL),
+    BenchmarkScenario("SET -P 16, replica and log", ("--appendonly", "yes"), has_replica=True),
+    BenchmarkScenario("SET, two threads beside one", _IO_THREADS_OPTIONS, pipeline=1),
+    BenchmarkScenario("SET -P 16, two threads beside one", _IO_THREADS_OPTIONS),
 )
 
 
-def compare_conditions(
+def compare_scenarios(
     commands: Sequence[tuple[str, ...]],
-    conditions: Sequence[ServerCondition],
+    conditions: Sequence[BenchmarkScenario],
     processor: int | None,
     rounds: int,
     scale: float,
 ) -> Iterator[Comparison]:
     """Measure the servers alternately under each condition."""
     for each in conditions:
-        if each.arguments == _IO_THREADS_OPTIONS:
+        if each.server_options == _IO_THREADS_OPTIONS:
             # Compare the last server with itself. The other servers' threads busy-wait, which takes
             # minutes without spare CPUs.
-            both = (evolve(each, arguments=()), each)
+            both = (evolve(each, server_options=()), each)
             runs = [partial(_measure, one, commands[-1], processor, scale) for one in both]
-            yield compare(each.name, _THREAD_GOALS, measure_alternately(runs, rounds))
+            yield compare(each.name, _IO_THREADS_GOALS, measure_alternately(runs, rounds))
             continue
         runs = [partial(_measure, each, command, processor, scale) for command in commands]
         yield compare(each.name, CPU_TIME_GOALS, measure_alternately(runs, rounds))
 
 
 def _measure(
-    condition: ServerCondition, command: tuple[str, ...], processor: int | None, scale: float
+    condition: BenchmarkScenario, command: tuple[str, ...], processor: int | None, scale: float
 ) -> BenchmarkStats:
     requests = _REQUEST_COUNT if condition.pipeline > 1 else _REQUEST_COUNT // 4
     workload = Workload(condition.name, condition.command, 50, condition.pipeline, requests, ())
     with ExitStack() as stack:
-        server = stack.enter_context(ServerProcess(command, condition.arguments))
+        server = stack.enter_context(ServerProcess(command, condition.server_options))
         pin_to_cpu(server, processor)
         if condition.has_replica:
             replicaof = ("--replicaof", "127.0.0.1", str(server.port))
             _wait_for_full_sync(stack.enter_context(ServerProcess(command, replicaof)))
         # The first run fills the cache.
-        run_load(server, workload, scale)
-        before_s = server.main_thread_seconds()
-        stats = run_load(server, workload, scale)
+        run_workload_without_setup(server, workload, scale)
+        before_s = server.main_thread_cpu_seconds()
+        stats = run_workload_without_setup(server, workload, scale)
         # The main thread runs all commands, so it limits the server's throughput.
-        used_s = server.main_thread_seconds() - before_s
+        used_s = server.main_thread_cpu_seconds() - before_s
         stats["main_us"] = used_s / (requests * scale) * 1e6
         return stats
 

@@ -43,7 +43,7 @@ def _create_cluster(command: Sequence[str] | None) -> LocalCluster:
 
 
 @contextmanager
-def _running_programs(commands: Sequence[Sequence[str]]) -> Iterator[None]:
+def _background_processes(commands: Sequence[Sequence[str]]) -> Iterator[None]:
     """Run programs until the end of the block."""
     with ExitStack() as stack:
         for args in commands:
@@ -53,7 +53,7 @@ def _running_programs(commands: Sequence[Sequence[str]]) -> Iterator[None]:
         yield
 
 
-def _load_commands(cluster: LocalCluster) -> list[list[str]]:
+def _load_generator_commands(cluster: LocalCluster) -> list[list[str]]:
     """Return the commands that saturate all primaries with writes."""
     args = ["redis-benchmark", "-c", "10", "-r", "10000", "-n", "1000000000"]
     return [
@@ -76,14 +76,16 @@ def _kill_primary_under_load(
     def pending() -> str:
         return "" if accepts_writes(replica, key) else f"{replica} to be promoted"
 
-    with _running_programs(_load_commands(cluster)):
+    with _background_processes(_load_generator_commands(cluster)):
         deadline_s = time.monotonic() + NODE_TIMEOUT_S
         while _replication_offset(victim) < before + 10_000:
             if time.monotonic() > deadline_s:
                 raise LocalServerError("redis-benchmark isn't writing any keys")
             time.sleep(0.05)
         time.sleep(_LOAD_DURATION_S)
-        pause = pool.submit(OutageTimer(10 * NODE_TIMEOUT_S).wait, pending, fast_s=_LOAD_DURATION_S)
+        pause = pool.submit(
+            OutageTimer(10 * NODE_TIMEOUT_S).wait_until_recovered, pending, fast_s=_LOAD_DURATION_S
+        )
         victim.kill()
         wait([pause], _LOAD_DURATION_S)
     return pause
@@ -131,8 +133,11 @@ def _check_no_false_failover(options: argparse.Namespace) -> int:
     seconds, stopped_s = options.seconds, NODE_TIMEOUT_S - 1
     busy = [
         [sys.executable, "-c", _BUSY_LOOP_SCRIPT.format(seconds + 4 * NODE_TIMEOUT_S)]
-    ] * options.busy
-    with _create_cluster(None) as cluster, _running_programs([*_load_commands(cluster), *busy]):
+    ] * options.conflicting_keys
+    with (
+        _create_cluster(None) as cluster,
+        _background_processes([*_load_generator_commands(cluster), *busy]),
+    ):
         first, deadline_s = cluster.nodes[0], time.monotonic() + seconds
         epoch = int(first.cluster_info()["cluster_current_epoch"])
         while (remaining_s := deadline_s - time.monotonic()) > 0:

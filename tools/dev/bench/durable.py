@@ -21,10 +21,15 @@ from attrs import frozen
 from ....node.platforms import children
 from ...common.wire import CallError, connect, encode
 from ...local.cluster import LocalCluster
-from ...local.internal_options import NO_RELAY
+from ...local.internal_options import NO_RELAY_OPTIONS
 from ...local.node import Node
 from ...local.shape import HOST
-from .measure import BenchmarkStats, measure_alternately, require_program, run_load
+from .measure import (
+    BenchmarkStats,
+    measure_alternately,
+    require_program,
+    run_workload_without_setup,
+)
 from .report import Comparison, as_json, compare, format_text_table, metric_rows
 from .workloads import VALUE_BYTES, Goal, Workload
 
@@ -60,7 +65,7 @@ def _running_shard(
         server=server,
         node_timeout_ms=_NODE_TIMEOUT_MS,
         options=options,
-        _internal=NO_RELAY,
+        _internal=NO_RELAY_OPTIONS,
     ) as cluster:
         yield cluster
 
@@ -110,7 +115,7 @@ def _measure_reads_during_writes(primary: Primary, scale: float) -> BenchmarkSta
     ) as load:
         try:
             reads = Workload("GET", ("GET", "other:__rand_int__"), 1, 1, 5000, ())
-            return run_load(primary, reads, scale)
+            return run_workload_without_setup(primary, reads, scale)
         finally:
             load.kill()
 
@@ -153,7 +158,7 @@ def measure(rounds: int, scale: float) -> list[Comparison]:
 
         def sets(pipeline: int, requests: int) -> Callable[[Primary], BenchmarkStats]:
             workload = Workload("SET", _SET_COMMAND, 50, pipeline, requests, ())
-            return partial(run_load, workload=workload, scale=scale)
+            return partial(run_workload_without_setup, workload=workload, scale=scale)
 
         one, many = (
             partial(

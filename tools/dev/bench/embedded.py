@@ -31,7 +31,7 @@ _STARTUP_CODE_BY_LIBRARY: Final = {
     "fakeredis": "import fakeredis; client = fakeredis.FakeRedis()",
 }
 #: Times the tests and their fixtures, including the first server start but not pytest's startup.
-_CONFTEST: Final = """
+_CONFTEST_SOURCE: Final = """
 import time, pytest, redis
 
 @pytest.hookimpl(wrapper=True)
@@ -112,7 +112,7 @@ def _run_python(directory: Path, *args: str) -> str:
 
 
 def _time_test_suite(directory: Path, contender: str, tests: str) -> float:
-    (directory / "conftest.py").write_text(_CONFTEST + _FIXTURES[contender])
+    (directory / "conftest.py").write_text(_CONFTEST_SOURCE + _FIXTURES[contender])
     repeated = f'import pytest\npytestmark = pytest.mark.parametrize("n", range({_TEST_COUNT}))\n'
     (directory / "test_suite.py").write_text(repeated + tests)
     _run_python(directory, "-m", "pytest", "-q", "-p", "clustrio.tools.pytest_cluster.plugin")

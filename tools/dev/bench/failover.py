@@ -21,7 +21,7 @@ from typing import Final
 from attrs import define, field
 
 from ....node.client.nodes import FAIL, PFAIL
-from ...local.bootstrap import running
+from ...local.bootstrap import running_nodes
 from ...local.node import Node
 from .harness import OutageTimer, accepts_writes, key_served_by, new_parser, run_benchmark
 from .report import print_progress, render_table
@@ -49,14 +49,14 @@ class TrialConfig:
 
     name: str
     is_redis: bool
-    timeout_ms: int
+    node_timeout_ms: int
     has_replicas: bool
     fault: str = FAULT_KILL
     #: Seconds after the fault, by event.
     event_times_s: dict[str, list[float]] = field(factory=dict)
 
     @property
-    def events(self) -> tuple[str, ...]:
+    def expected_events(self) -> tuple[str, ...]:
         """The expected events. With a replica, a primary may be replaced before all nodes have
         noticed the failure.
         """
@@ -75,17 +75,17 @@ class FailureWatch:
     """The state of the failed node, as reported by the other nodes."""
 
     victim_id: str
-    suspected: bool = False
+    has_seen_pfail: bool = False
     has_write_succeeded: bool = False
     ports_reporting_fail: set[int] = field(factory=set)
-    ports_reporting_down: set[int] = field(factory=set)
+    ports_reporting_cluster_down: set[int] = field(factory=set)
     ports_reporting_successor: set[int] = field(factory=set)
 
-    def look(self, node: Node) -> bool:
+    def poll_node(self, node: Node) -> bool:
         """Poll a node, and return whether it reports the cluster as up."""
         lines = node.cluster_nodes()
         health = lines[self.victim_id].failure_flag
-        self.suspected = self.suspected or health in (PFAIL, FAIL)
+        self.has_seen_pfail = self.has_seen_pfail or health in (PFAIL, FAIL)
         if health == FAIL:
             self.ports_reporting_fail.add(node.port)
         if not lines[self.victim_id].slots:
@@ -95,7 +95,7 @@ class FailureWatch:
             self.ports_reporting_fail.add(node.port)
         is_ok = node.is_ok()
         if not is_ok:
-            self.ports_reporting_down.add(node.port)
+            self.ports_reporting_cluster_down.add(node.port)
         return is_ok
 
 
@@ -103,35 +103,35 @@ def measure(config: TrialConfig, nodes: Sequence[Node], victim: Node, replica: N
     """Kill or freeze a primary, and record the times of all events."""
     survivors = [node for node in nodes if node is not victim]
     watch = FailureWatch(victim.node_id)
-    missing = list(config.events)
+    missing = list(config.expected_events)
     key = key_served_by(victim)
     if config.fault == FAULT_SIGSTOP:
         victim.pause()
     else:
         victim.kill()
-    outage = OutageTimer(10 + 5 * config.timeout_ms / 1000)
+    outage = OutageTimer(10 + 5 * config.node_timeout_ms / 1000)
 
     def poll() -> str:
-        oks = [watch.look(node) for node in survivors]
+        oks = [watch.poll_node(node) for node in survivors]
         if replica is not None and not watch.has_write_succeeded and accepts_writes(replica, key):
             # The whole election may have happened between two polls.
-            watch.has_write_succeeded = watch.suspected = True
+            watch.has_write_succeeded = watch.has_seen_pfail = True
         elapsed_s = outage.elapsed_s
         count = len(survivors)
         happened = {
-            EVENT_PFAIL: watch.suspected,
+            EVENT_PFAIL: watch.has_seen_pfail,
             EVENT_FIRST_WRITE: watch.has_write_succeeded,
             EVENT_FAIL: len(watch.ports_reporting_fail) == count,
-            EVENT_CLUSTER_DOWN: len(watch.ports_reporting_down) == count,
+            EVENT_CLUSTER_DOWN: len(watch.ports_reporting_cluster_down) == count,
             EVENT_NEW_OWNER: len(watch.ports_reporting_successor) == count,
             EVENT_CLUSTER_UP: len(watch.ports_reporting_successor) == count and all(oks),
         }
         for event in [event for event in missing if happened[event]]:
             config.event_times_s.setdefault(event, []).append(elapsed_s)
             missing.remove(event)
-        return f"{missing} ({config.name}, {config.timeout_ms} ms)" if missing else ""
+        return f"{missing} ({config.name}, {config.node_timeout_ms} ms)" if missing else ""
 
-    outage.wait(poll, fast_s=math.inf)
+    outage.wait_until_recovered(poll, fast_s=math.inf)
 
 
 def run_trial(config: TrialConfig) -> None:
@@ -139,8 +139,8 @@ def run_trial(config: TrialConfig) -> None:
     count = PRIMARY_COUNT * (2 if config.has_replicas else 1)
     clustrio_count, redis_count = (0, count) if config.is_redis else (count, 0)
     replicas = int(config.has_replicas)
-    with running(
-        clustrio_count, redis_count, replicas=replicas, timeout_ms=config.timeout_ms
+    with running_nodes(
+        clustrio_count, redis_count, replicas=replicas, timeout_ms=config.node_timeout_ms
     ) as nodes:
         measure(config, nodes, nodes[0], nodes[PRIMARY_COUNT] if replicas else None)
 
@@ -168,7 +168,7 @@ def result_rows(measured: Sequence[TrialConfig]) -> list[tuple[str, ...]]:
     rows: list[tuple[str, ...]] = [("timeout", "nodes", "fault", "server", *headings)]
     for config in measured:
         cells = [_format_cell(config.event_times_s.get(event, [])) for event in headings]
-        timeout = f"{config.timeout_ms} ms"
+        timeout = f"{config.node_timeout_ms} ms"
         rows.append((timeout, config.shape, config.fault, config.name, *cells))
     return rows
 
@@ -177,7 +177,7 @@ def as_json(measured: Sequence[TrialConfig]) -> str:
     rows = [
         {
             "server": config.name,
-            "node_timeout_ms": config.timeout_ms,
+            "node_timeout_ms": config.node_timeout_ms,
             "nodes": config.shape,
             "fault": config.fault,
             "seconds": {
@@ -221,7 +221,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _compare_servers(options: argparse.Namespace) -> int:
-    measured = trial_configs(options.timeouts, stop_timeout_ms=options.stop_timeout)
+    measured = trial_configs(options.timeout_scopes, stop_timeout_ms=options.stop_timeout)
     run_trials(measured, options.repeats, time.monotonic() + 60 * options.minutes)
     if options.json:
         print(as_json(measured))
@@ -240,7 +240,7 @@ def run_trials(measured: Sequence[TrialConfig], repeats: int, deadline_s: float)
             if now_s > deadline_s:
                 print_progress("no time left: skipping the remaining trials")
                 return
-            label = f"{config.timeout_ms} ms {config.shape} {config.fault} {config.name}"
+            label = f"{config.node_timeout_ms} ms {config.shape} {config.fault} {config.name}"
             passed = f"{now_s - started_s:.0f} s"
             print_progress(f"{repeat + 1}/{repeats} {passed} {label}")
             run_trial(config)

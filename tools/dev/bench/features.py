@@ -19,7 +19,7 @@ from attrs import frozen
 
 from ...common.wire import LocalConnection, encode
 from ...local.server_process import ServerProcess, StartError
-from .measure import BenchmarkStats, run_load, run_workload
+from .measure import BenchmarkStats, run_workload, run_workload_without_setup
 from .workloads import CPU_TIME_GOALS, VALUE_BYTES, Goal, Workload
 
 _ONE_LINE_SCRIPT: Final = "return redis.call('GET', KEYS[1])"
@@ -108,7 +108,7 @@ def _transaction_batch(count: int, *, is_watching: bool = False) -> _RequestBatc
 
 
 #: The requests that each client sends at once when instructions are counted.
-BATCHES: Final = {
+INSTRUCTION_COUNT_BATCHES: Final = {
     "EVAL of one line": [["EVAL", _ONE_LINE_SCRIPT, "1", "key:{}"]],
     "EVAL of the token bucket": [
         ["EVAL", _TOKEN_BUCKET_SCRIPT, "1", "bucket:{}", "10", "100", "1"]
@@ -186,7 +186,7 @@ class _Subscribers:
             # Read in large chunks, so that the subscribers take little CPU time from the publisher.
             time.sleep(_DRAIN_PAUSE_S)
 
-    def wait_for(self, byte_count: int) -> None:
+    def wait_for_bytes(self, byte_count: int) -> None:
         """Wait until all subscribers have received all messages."""
         deadline_s = time.perf_counter() + 30.0
         while self.received_bytes < byte_count:
@@ -213,7 +213,7 @@ def _run_publish(server: ServerProcess, scale: float) -> BenchmarkStats:
         stats = run_workload(server, workload, scale)
         one = len(encode(["message", "news", message]))
         sent = max(min(1000, workload.requests), int(workload.requests * scale))
-        subscribers.wait_for(one * sent * _SUBSCRIBERS)
+        subscribers.wait_for_bytes(one * sent * _SUBSCRIBERS)
     finally:
         subscribers.close()
     return stats
@@ -263,9 +263,9 @@ def _measure_overhead(
     run_workload(server, plain, scale)
     plain_us = special_us = 0.0
     for _ in range(3):
-        plain_us += run_load(server, plain, scale)["cpu_us"]
+        plain_us += run_workload_without_setup(server, plain, scale)["cpu_us"]
         with setup(server):
-            special_us += run_load(server, special, scale)["cpu_us"]
+            special_us += run_workload_without_setup(server, special, scale)["cpu_us"]
     return {"cost_percent": (special_us / plain_us - 1) * 100}
 
 

@@ -36,7 +36,7 @@ class OutageTimer:
         """The seconds since the fault."""
         return time.perf_counter() - self._started_s
 
-    def wait(self, pending: Callable[[], str], *, fast_s: float) -> float:
+    def wait_until_recovered(self, pending: Callable[[], str], *, fast_s: float) -> float:
         """Poll until nothing is pending, and return the seconds since the fault.
 
         `pending` describes what hasn't happened yet, or returns an empty string. It is called every

@@ -28,19 +28,19 @@ from ....node.runtime.system.log import RedisLog
 from ...common.wire import encode
 from ...local.server_process import StartError
 from ...local.shape import HOST
-from .features import BATCHES
+from .features import INSTRUCTION_COUNT_BATCHES
 from .measure import require_program
 from .workloads import KEY_COUNT, WORKLOADS, Workload
 
 BASELINE_PATH: Final = Path(__file__).with_name("instructions.json")
-GROWTH_MAX: Final = 1.1
+REGRESSION_RATIO_MAX: Final = 1.1
 #: Callgrind is slow, so all data sets are this many times smaller than in the timed benchmarks.
 _DATA_SHRINK_FACTOR: Final = 25
 _CLIENTS: Final = 50
 _FILL_BATCH: Final = 500
 #: The server's instructions: serve all pending input, or write the counts to a new file.
-_SERVE_COMMAND: Final = b"s"
-_DUMP_COUNTS_COMMAND: Final = b"d"
+_SERVE_CONTROL_BYTE: Final = b"s"
+_DUMP_COUNTS_CONTROL_BYTE: Final = b"d"
 _SERVER_SCRIPT: Final = f"from {__package__}.instructions import serve; serve()"
 
 
@@ -51,12 +51,12 @@ def serve() -> None:
     server = Server(config, RedisLog(os.devnull, config.loglevel))
     tune_garbage_collector()
     listener = socket.create_server((HOST, 0))
-    server.plane.listen(listener, server.admit)
+    server.plane.listen(listener, server.client_rejection_error)
     print(listener.getsockname()[1], flush=True)
     while control_byte := os.read(0, 1):
-        if control_byte == _DUMP_COUNTS_COMMAND:
+        if control_byte == _DUMP_COUNTS_CONTROL_BYTE:
             os.getppid()  # Callgrind is told to write its counts before this function.
-        while control_byte == _SERVE_COMMAND and server.plane.serve_until(sys.maxsize):
+        while control_byte == _SERVE_CONTROL_BYTE and server.plane.serve_until(sys.maxsize):
             pass
         os.write(1, control_byte)
 
@@ -65,9 +65,9 @@ class _InstructionCounter:
     """A node that runs under Callgrind, and its clients."""
 
     def __init__(self, stack: ExitStack, directory: Path) -> None:
-        self._output = directory / "callgrind.out"
+        self._callgrind_output_path = directory / "callgrind.out"
         options = ["--quiet", "--instr-atstart=no", "--dump-before=getppid"]
-        options.append(f"--callgrind-out-file={self._output}")
+        options.append(f"--callgrind-out-file={self._callgrind_output_path}")
         self._process = stack.enter_context(
             subprocess.Popen(
                 ["valgrind", "--tool=callgrind", *options, sys.executable, "-c", _SERVER_SCRIPT],
@@ -82,7 +82,7 @@ class _InstructionCounter:
             raise StartError("the server failed to start under Valgrind")
         self._address = HOST, int(port)
         self._clients = [stack.enter_context(self._connect()) for _ in range(_CLIENTS)]
-        self._send_control(_SERVE_COMMAND)
+        self._send_control(_SERVE_CONTROL_BYTE)
         # Counting the imports would take a minute. Valgrind only notices `vgdb` while code runs.
         command = [
             "vgdb",
@@ -93,7 +93,7 @@ class _InstructionCounter:
         ]
         with subprocess.Popen(command, stderr=subprocess.DEVNULL) as vgdb:
             while vgdb.poll() is None:
-                self._send_control(_SERVE_COMMAND)
+                self._send_control(_SERVE_CONTROL_BYTE)
         if vgdb.returncode:
             raise StartError(f"vgdb exited with code {vgdb.returncode}")
 
@@ -114,7 +114,7 @@ class _InstructionCounter:
         pairs = list(zip(self._clients, inputs, strict=False))
         for client, data in pairs:
             client.sendall(data)
-        self._send_control(_SERVE_COMMAND)
+        self._send_control(_SERVE_CONTROL_BYTE)
         for client, data in pairs:
             replies = b""
             with suppress(BlockingIOError):
@@ -123,21 +123,21 @@ class _InstructionCounter:
             if not replies or replies.startswith(b"-"):
                 raise StartError(f"unexpected reply to {data[:80]!r}: {replies[:200]!r}")
 
-    def reconnect(self) -> None:
+    def connect_ping_and_close(self) -> None:
         """Open connections, send a PING on each, and close them."""
         kept, self._clients = self._clients, [self._connect() for _ in range(_CLIENTS)]
         self.send([encode(["PING"])] * _CLIENTS)
         for client in self._clients:
             client.close()
         self._clients = kept
-        self._send_control(_SERVE_COMMAND)
+        self._send_control(_SERVE_CONTROL_BYTE)
 
     def count(self, action: Callable[[], None]) -> int:
         """Return the number of instructions that the node executes during an action."""
-        self._send_control(_DUMP_COUNTS_COMMAND)
+        self._send_control(_DUMP_COUNTS_CONTROL_BYTE)
         action()
-        self._send_control(_DUMP_COUNTS_COMMAND)
-        dumps = self._output.parent.glob("callgrind.out.*")
+        self._send_control(_DUMP_COUNTS_CONTROL_BYTE)
+        dumps = self._callgrind_output_path.parent.glob("callgrind.out.*")
         latest = max(dumps, key=lambda path: int(path.suffix[1:]))
         return int(re.findall(r"^totals: (\d+)", latest.read_text("utf-8"), re.MULTILINE)[0])
 
@@ -156,51 +156,59 @@ def _encode_pipelines(
     ]
 
 
-def _count_workload(workload: Workload, counter: _InstructionCounter) -> int:
+def _count_workload_instructions(workload: Workload, counter: _InstructionCounter) -> int:
     rng = Random(0)
-    for command in workload.prepare:
+    for command in workload.setup_commands:
         counter.send(
             _encode_pipelines(
                 command, _CLIENTS, 2 * KEY_COUNT // _DATA_SHRINK_FACTOR // _CLIENTS, rng
             )
         )
-    for fill in workload.fills:
+    for fill in workload.fill_commands:
         numbers = range(max(1, fill.count // _DATA_SHRINK_FACTOR))
         for start in numbers[::_FILL_BATCH]:
             batch = numbers[start : start + _FILL_BATCH]
-            elements = [arg.format(number) for number in batch for arg in fill.element]
+            elements = [arg.format(number) for number in batch for arg in fill.element_args]
             counter.send([encode([*fill.command, *elements])])
     counter.send(_encode_pipelines(workload.command, 5, workload.pipeline, rng))
     inputs = _encode_pipelines(workload.command, _CLIENTS, workload.pipeline, rng)
     return counter.count(partial(counter.send, inputs)) // (_CLIENTS * workload.pipeline)
 
 
-def _count_repeated(
+def _count_warmed_up_instructions(
     action: Callable[[_InstructionCounter], None], counter: _InstructionCounter
 ) -> int:
     action(counter)
     return counter.count(partial(action, counter)) // _CLIENTS
 
 
-def measurements() -> Iterator[tuple[str, Callable[[_InstructionCounter], int]]]:
+def workload_counting_functions() -> Iterator[tuple[str, Callable[[_InstructionCounter], int]]]:
     """Yield the name of each workload, and a function that counts its instructions."""
     for workload in WORKLOADS:
         if workload.clients == _CLIENTS and workload.pipeline <= 16:
-            yield workload.name, partial(_count_workload, workload)
-    for name, requests in BATCHES.items():
+            yield workload.name, partial(_count_workload_instructions, workload)
+    for name, requests in INSTRUCTION_COUNT_BATCHES.items():
         inputs = [
             encode(*([arg.replace("{}", str(client)) for arg in args] for args in requests))
             for client in range(_CLIENTS)
         ]
-        yield name, partial(_count_repeated, partial(_InstructionCounter.send, inputs=inputs))
-    yield "Connect, PING, disconnect", partial(_count_repeated, _InstructionCounter.reconnect)
+        yield (
+            name,
+            partial(
+                _count_warmed_up_instructions, partial(_InstructionCounter.send, inputs=inputs)
+            ),
+        )
+    yield (
+        "Connect, PING, disconnect",
+        partial(_count_warmed_up_instructions, _InstructionCounter.connect_ping_and_close),
+    )
 
 
 def measure(pattern: str, directory: Path) -> Iterator[tuple[str, int]]:
     """Yield the name and the instructions per request of each workload that matches."""
     with ExitStack() as stack:
         counter = _InstructionCounter(stack, directory)
-        for name, count in measurements():
+        for name, count in workload_counting_functions():
             if re.search(pattern, name, re.IGNORECASE):
                 counter.send([encode(["FLUSHALL", "SYNC"])])
                 yield name, count(counter)
@@ -212,7 +220,7 @@ def regressions(recorded: Mapping[str, int], counts: Mapping[str, int]) -> list[
         f"{name}: {count:,} instructions, "
         + (f"up from {recorded[name]:,}" if name in recorded else "not recorded")
         for name, count in counts.items()
-        if count > GROWTH_MAX * recorded.get(name, 0)
+        if count > REGRESSION_RATIO_MAX * recorded.get(name, 0)
     ]
 
 
@@ -246,7 +254,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         BASELINE_PATH.write_text(text + "\n", "utf-8")
         return 0
     problems = regressions(record["counts"], counts)
-    print("\n".join(problems) or f"No workload has grown by more than {GROWTH_MAX - 1:.0%}.")
+    print(
+        "\n".join(problems) or f"No workload has grown by more than {REGRESSION_RATIO_MAX - 1:.0%}."
+    )
     return 1 if problems else 0
 
 

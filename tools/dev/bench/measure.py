@@ -68,7 +68,7 @@ def cache_directory() -> Path:
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "clustrio"
 
 
-def installed_engines(package: str = "*") -> list[tuple[str, ...]]:
+def installed_server_commands(package: str = "*") -> list[tuple[str, ...]]:
     """Return the servers installed by `clustrio.tests.support.engines`."""
     return [(str(path),) for path in cache_directory().glob(f"engines/{package}/bin/redis-server")]
 
@@ -95,20 +95,22 @@ def run_workload(server: ServerProcess, workload: Workload, scale: float) -> Ben
     """Create the data for a workload, and run it once."""
     with closing(LocalConnection(server.port, 60.0)) as caller:
         caller.call("FLUSHALL")
-        for command in workload.prepare:
+        for command in workload.setup_commands:
             _run_redis_benchmark(server, command, clients=50, pipeline=64, requests=2 * KEY_COUNT)
-        for fill in workload.fills:
+        for fill in workload.fill_commands:
             for start in range(0, fill.count, _FILL_BATCH_SIZE):
                 numbers = range(start, min(start + _FILL_BATCH_SIZE, fill.count))
-                elements = [arg.format(n) for n in numbers for arg in fill.element]
+                elements = [arg.format(n) for n in numbers for arg in fill.element_args]
                 caller.call(*fill.command, *elements)
         # Clustrio frees the old data in the background. Wait, so that this isn't measured.
         while "lazyfree_pending_objects:0" not in str(caller.call("INFO", "memory")):
             sleep(0.01)
-    return run_load(server, workload, scale)
+    return run_workload_without_setup(server, workload, scale)
 
 
-def run_load(server: ServerUnderLoad, workload: Workload, scale: float) -> BenchmarkStats:
+def run_workload_without_setup(
+    server: ServerUnderLoad, workload: Workload, scale: float
+) -> BenchmarkStats:
     """Run a workload once, with existing data."""
     requests = max(min(1000, workload.requests), int(workload.requests * scale))
     before_s = server.cpu_seconds()
@@ -175,7 +177,7 @@ def resolve_server_commands(names: Sequence[str]) -> dict[str, Sequence[str]]:
             servers[name] = CLUSTRIO
         elif name not in ("redis", "valkey"):
             servers[name] = shlex.split(name)
-        elif installed := installed_engines(f"{name}-server=*"):
+        elif installed := installed_server_commands(f"{name}-server=*"):
             servers[name] = max(installed, key=lambda command: _version(Path(command[0])))
         else:
             advice = "install it with python -m clustrio.tests.support.engines"

@@ -30,7 +30,7 @@ class CollectionKind:
 
     name: str
     command: str
-    element: tuple[str, ...]
+    element_args: tuple[str, ...]
     #: Each XADD adds one element.
     elements_per_command: int = _ELEMENTS_PER_COMMAND
 
@@ -40,8 +40,8 @@ class DatasetSize:
     """The number of collections, and of elements in each."""
 
     name: str
-    collections: int
-    size: int
+    collection_count: int
+    elements_per_collection: int
 
 
 _STRING_KIND: Final = CollectionKind(
@@ -79,14 +79,14 @@ def _batches(kind: CollectionKind, dataset_size: DatasetSize) -> Iterator[list[b
 
 def _requests(kind: CollectionKind, dataset_size: DatasetSize) -> Iterator[bytes]:
     number = 0
-    for collection in range(dataset_size.collections):
-        left = dataset_size.size
+    for collection in range(dataset_size.collection_count):
+        left = dataset_size.elements_per_collection
         while left:
             count = min(left, kind.elements_per_command)
             left -= count
             args = [kind.command, f"key:{collection:012}"]
             for _ in range(count):
-                args += [arg.format(number) for arg in kind.element]
+                args += [arg.format(number) for arg in kind.element_args]
                 number += 1
             yield encode(args)
 
@@ -108,7 +108,10 @@ def measure_memory_per_element(
                     raise StartError(f"{server.name} refused {kind.command}: {replies[:200]!r}")
                 missing -= replies.count(reply_prefix)
         grown_bytes = server.rss_bytes() - before_bytes
-        return {"bytes_per_element": grown_bytes / (dataset_size.collections * dataset_size.size)}
+        return {
+            "bytes_per_element": grown_bytes
+            / (dataset_size.collection_count * dataset_size.elements_per_collection)
+        }
 
 
 def compare_memory_per_key(commands: Sequence[Sequence[str]], count: int) -> Comparison:

@@ -26,7 +26,7 @@ from typing import Final
 from attrs import define, field
 
 from ....slots.hashing import hash_tag_for_slot
-from ...local.bootstrap import running, wait_for_agreement
+from ...local.bootstrap import running_nodes, wait_for_agreement
 from ...local.errors import LocalServerError
 from ...local.node import Node
 from ..workloads.checked import CheckedWorkload, PrivateStrings
@@ -37,14 +37,14 @@ from .measure import require_program
 _PAUSE_LOG_PATTERN: Final = re.compile(r"paused for ([0-9.]+) ms")
 _POLL_S: Final = 0.005
 _TIMEOUT_S: Final = 30.0
-_IDLE_S: Final = 2.0
+_BASELINE_DURATION_S: Final = 2.0
 _SETTLE_S: Final = 0.5
 METHOD_ATOMIC: Final = "atomic, Clustrio"
 METHOD_KEY_BY_KEY: Final = "key by key, Clustrio"
 METHOD_KEY_BY_KEY_REDIS: Final = "key by key, redis-server"
 
 #: The seconds of each move, and the request times before and during the moves.
-Samples = tuple[list[float], list[float], list[float]]
+DurationAndLatencySamples = tuple[list[float], list[float], list[float]]
 #: Moves slots from one node to another.
 SlotMover = Callable[[Node, Node, range], None]
 
@@ -54,28 +54,30 @@ class MigrationTimings:
     """The results for one way of moving slots."""
 
     method: str
-    seconds: list[float] = field(factory=list)
-    pauses_ms: list[float] = field(factory=list)
-    idle_ms: list[float] = field(factory=list)
-    busy_ms: list[float] = field(factory=list)
-    library_idle_ms: list[float] = field(factory=list)
-    library_busy_ms: list[float] = field(factory=list)
+    move_durations_s: list[float] = field(factory=list)
+    handover_pauses_ms: list[float] = field(factory=list)
+    baseline_latency_ms: list[float] = field(factory=list)
+    moving_latency_ms: list[float] = field(factory=list)
+    redis_py_baseline_latency_ms: list[float] = field(factory=list)
+    redis_py_moving_latency_ms: list[float] = field(factory=list)
     #: Failed requests and wrong replies of both clients.
     errors: int = 0
 
-    def figures(self, slot_count: int, byte_count: int) -> dict[str, float]:
+    def stats(self, slot_count: int, byte_count: int) -> dict[str, float]:
         """Return the medians and percentiles over all runs."""
-        seconds = statistics.median(self.seconds)
+        seconds = statistics.median(self.move_durations_s)
         return {
             "seconds": seconds,
             "slots_per_s": slot_count / seconds,
             "mb_per_s": byte_count / seconds / 1e6,
-            "idle_p99_ms": _percentile(self.idle_ms, 99),
-            "busy_p99_ms": _percentile(self.busy_ms, 99),
-            "busy_max_ms": max(self.busy_ms, default=0.0),
-            "pause_ms": statistics.median(self.pauses_ms) if self.pauses_ms else 0.0,
-            "py_idle_p99": _percentile(self.library_idle_ms, 99),
-            "py_busy_p99": _percentile(self.library_busy_ms, 99),
+            "idle_p99_ms": _percentile(self.baseline_latency_ms, 99),
+            "busy_p99_ms": _percentile(self.moving_latency_ms, 99),
+            "busy_max_ms": max(self.moving_latency_ms, default=0.0),
+            "pause_ms": statistics.median(self.handover_pauses_ms)
+            if self.handover_pauses_ms
+            else 0.0,
+            "py_idle_p99": _percentile(self.redis_py_baseline_latency_ms, 99),
+            "py_busy_p99": _percentile(self.redis_py_moving_latency_ms, 99),
             "client_errors": self.errors,
         }
 
@@ -138,12 +140,16 @@ def measure(
     is_redis = method == METHOD_KEY_BY_KEY_REDIS
     slots = range(options.slots)
     result = MigrationTimings(method)
-    with running(clustrio=0 if is_redis else 3, redis=3 if is_redis else 0) as nodes:
+    with running_nodes(clustrio=0 if is_redis else 3, redis=3 if is_redis else 0) as nodes:
         tags = [hash_tag_for_slot(slot).decode() for slot in slots]
         byte_count = fill(nodes[0], tags, options.keys, options.value_bytes)
         resident = [hash_tag_for_slot(slots.stop + number).decode() for number in range(50)]
         probed_tags = [*tags[:: max(1, len(tags) // 50)], *resident]
-        seconds, idle_ms, busy_ms = result.seconds, result.idle_ms, result.busy_ms
+        seconds, idle_ms, busy_ms = (
+            result.move_durations_s,
+            result.baseline_latency_ms,
+            result.moving_latency_ms,
+        )
         result.errors = _migrate_under_load(
             _workload(partial(NonRetryingClient, nodes, _TIMEOUT_S), probed_tags, "light"),
             nodes,
@@ -152,8 +158,12 @@ def measure(
             options.moves,
             (seconds, idle_ms, busy_ms),
         )
-        result.pauses_ms = [pause for node in nodes for pause in logged_pauses_ms(node)]
-        library_samples: Samples = ([], result.library_idle_ms, result.library_busy_ms)
+        result.handover_pauses_ms = [pause for node in nodes for pause in logged_pauses_ms(node)]
+        library_samples: DurationAndLatencySamples = (
+            [],
+            result.redis_py_baseline_latency_ms,
+            result.redis_py_moving_latency_ms,
+        )
         workload = _workload(partial(RedisPyClient, nodes[0].port), probed_tags, "library")
         result.errors += _migrate_under_load(workload, nodes, move, slots, 2, library_samples)
     return result, byte_count
@@ -170,7 +180,7 @@ def _migrate_under_load(
     move: SlotMover,
     slots: range,
     moves: int,
-    samples: Samples,
+    samples: DurationAndLatencySamples,
 ) -> int:
     """Move slots back and forth under load, record the times, and return the error count."""
     seconds, idle_ms, busy_ms = samples
@@ -179,7 +189,7 @@ def _migrate_under_load(
             ends = (nodes[0], nodes[2]) if turn % 2 == 0 else (nodes[2], nodes[0])
             time.sleep(_SETTLE_S)
             first_idle = workload.count
-            time.sleep(_IDLE_S)
+            time.sleep(_BASELINE_DURATION_S)
             first_busy, started_s = workload.count, time.perf_counter()
             move(*ends, slots)
             seconds.append(time.perf_counter() - started_s)
@@ -233,7 +243,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         ):
             print(f"{method} ...", file=sys.stderr, flush=True)
             result, byte_count = measure(method, options, move)
-            rows[method] = result.figures(options.slots, byte_count)
+            rows[method] = result.stats(options.slots, byte_count)
     except LocalServerError as failure:
         print(failure, file=sys.stderr)
         return 1

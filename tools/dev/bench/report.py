@@ -33,8 +33,8 @@ class Comparison:
 
     name: str
     goals: Sequence[Goal]
-    first: BenchmarkStats
-    second: BenchmarkStats
+    baseline_stats: BenchmarkStats
+    candidate_stats: BenchmarkStats
 
 
 def compare(name: str, goals: Sequence[Goal], stats: Sequence[BenchmarkStats]) -> Comparison:
@@ -55,25 +55,29 @@ class MetricRow:
 
     workload: str
     metric: Metric
-    first: float
-    second: float
+    baseline_value: float
+    candidate_value: float
     goal: Goal | None
 
     @property
     def ratio(self) -> float | None:
         """The ratio B/A, or None if A is too small to measure or is itself a percentage."""
-        return self.second / self.first if self.first and self.metric != "cost_percent" else None
+        return (
+            self.candidate_value / self.baseline_value
+            if self.baseline_value and self.metric != "cost_percent"
+            else None
+        )
 
     @property
     def is_met(self) -> bool | None:
         """Whether the goal is met, or None if there is no goal."""
-        return self.goal.is_met(self.first, self.second) if self.goal else None
+        return self.goal.is_met(self.baseline_value, self.candidate_value) if self.goal else None
 
     def cells(self) -> tuple[str, ...]:
         ratio = "-" if self.ratio is None else f"{self.ratio:.2f}"
         verdict = {None: "", True: "met", False: "missed"}[self.is_met]
         goal = str(self.goal) if self.goal else ""
-        stats = (_format_number(self.first), _format_number(self.second))
+        stats = (_format_number(self.baseline_value), _format_number(self.candidate_value))
         return (self.workload, _METRIC_LABELS[self.metric], *stats, ratio, goal, verdict)
 
 
@@ -86,12 +90,12 @@ def metric_rows(comparisons: Sequence[Comparison]) -> list[MetricRow]:
         MetricRow(
             each.name,
             metric,
-            each.first[metric],
-            each.second[metric],
+            each.baseline_stats[metric],
+            each.candidate_stats[metric],
             next((goal for goal in each.goals if goal.metric == metric), None),
         )
         for each in comparisons
-        for metric in each.first
+        for metric in each.baseline_stats
     ]
 
 
@@ -126,8 +130,8 @@ def as_json(names: Sequence[str], lines: Sequence[MetricRow]) -> str:
         {
             "workload": line.workload,
             "metric": line.metric,
-            "first": line.first,
-            "second": line.second,
+            "first": line.baseline_value,
+            "second": line.candidate_value,
             "ratio": line.ratio,
             "goal": str(line.goal) if line.goal else None,
             "met": line.is_met,

@@ -58,7 +58,7 @@ class FillCommand:
 
     command: tuple[str, ...]
     #: The arguments for an element; `{}` stands for its number.
-    element: tuple[str, ...]
+    element_args: tuple[str, ...]
     count: int
 
 
@@ -73,8 +73,8 @@ class Workload:
     requests: int
     goals: tuple[Goal, ...]
     #: Commands that create the data that the command needs; not measured.
-    prepare: tuple[tuple[str, ...], ...] = ()
-    fills: tuple[FillCommand, ...] = ()
+    setup_commands: tuple[tuple[str, ...], ...] = ()
+    fill_commands: tuple[FillCommand, ...] = ()
     #: Whether it is part of a quick run.
     is_in_quick_run: bool = True
 
@@ -97,7 +97,7 @@ _VALUE: Final = "v" * VALUE_BYTES
 _PREFILL_COMMANDS: Final = (("SET", _KEY, _VALUE),)
 
 #: The numbers of clients, pipelined requests and requests, and the goals, by name suffix.
-_LOAD_PROFILES: Final[Mapping[str, tuple[int, int, int, tuple[Goal, ...]]]] = {
+_CLIENT_LOAD_BY_NAME_SUFFIX: Final[Mapping[str, tuple[int, int, int, tuple[Goal, ...]]]] = {
     "": (50, 1, 200_000, CPU_TIME_GOALS),
     " -P 16": (50, 16, 1_000_000, CPU_TIME_GOALS),
     " -P 100": (50, 100, 2_000_000, CPU_TIME_GOALS),
@@ -110,7 +110,8 @@ def _workloads(
 ) -> list[Workload]:
     prepare = _PREFILL_COMMANDS if filled else ()
     return [
-        Workload(name + profile, command, *_LOAD_PROFILES[profile], prepare) for profile in profiles
+        Workload(name + profile, command, *_CLIENT_LOAD_BY_NAME_SUFFIX[profile], prepare)
+        for profile in profiles
     ]
 
 
@@ -124,12 +125,12 @@ def _standard_workloads(
 _MAX_POP_REQUESTS: Final = 80_000
 _ELEMENT: Final = "element:__rand_int__"
 _SCORE: Final = "__rand_int__"
-_LONG_LIST: Final = (("LPUSH", "list", _VALUE),)
-_LARGE_SET: Final = (("SADD", "set", _ELEMENT),)
-_LARGE_ZSET: Final = (("ZADD", "zset", _SCORE, _ELEMENT),)
-_WIDE_HASH: Final = (FillCommand(("HSET", "hash"), ("field:{}", "value:{}"), 1000),)
-_HUGE_ZSET: Final = (FillCommand(("ZADD", "zset"), ("{}", "element:{:012}"), 1_000_000),)
-_TWO_SETS: Final = (
+_LONG_LIST_SETUP: Final = (("LPUSH", "list", _VALUE),)
+_LARGE_SET_SETUP: Final = (("SADD", "set", _ELEMENT),)
+_LARGE_ZSET_SETUP: Final = (("ZADD", "zset", _SCORE, _ELEMENT),)
+_WIDE_HASH_FILL: Final = (FillCommand(("HSET", "hash"), ("field:{}", "value:{}"), 1000),)
+_HUGE_ZSET_FILL: Final = (FillCommand(("ZADD", "zset"), ("{}", "element:{:012}"), 1_000_000),)
+_TWO_SETS_FILL: Final = (
     FillCommand(("SADD", "one"), ("element:{}",), 100_000),
     FillCommand(("SADD", "other"), ("element:{}0",), 100_000),
 )
@@ -167,7 +168,7 @@ def _slow_command_workload(
     name: str, *command: str, requests: int, fills: tuple[FillCommand, ...] = ()
 ) -> Workload:
     """Return a workload for a command with a long run time or a large reply."""
-    prepare = () if fills else _LONG_LIST
+    prepare = () if fills else _LONG_LIST_SETUP
     return Workload(
         name, command, 50, 1, requests, CPU_TIME_GOALS, prepare, fills, is_in_quick_run=False
     )
@@ -175,7 +176,7 @@ def _slow_command_workload(
 
 #: More commands, keyed by the command that creates their data. They include those sent by Celery,
 #: Sidekiq, BullMQ, RQ and django-redis, and run in pipelines of 16. `#` is a random number.
-_COMMANDS_BY_SETUP: Final[Mapping[str, tuple[str, ...]]] = {
+_COMMANDS_BY_SETUP_COMMAND: Final[Mapping[str, tuple[str, ...]]] = {
     "SET key:# 5": (
         "STRLEN key:#",
         "SETEX key:# 1000 value",
@@ -335,11 +336,15 @@ WORKLOADS: Final[list[Workload]] = [
     *_workloads("MSET 10", ("MSET", *[_KEY, _VALUE] * 10), ""),
     *_collection_workloads("LPUSH", "LPUSH", "list", _VALUE),
     *_collection_workloads("RPUSH", "RPUSH", "list", _VALUE),
-    *_collection_workloads("LPOP", "LPOP", "list", prepare=_LONG_LIST, max_requests=2 * KEY_COUNT),
-    *_collection_workloads("RPOP", "RPOP", "list", prepare=_LONG_LIST, max_requests=2 * KEY_COUNT),
+    *_collection_workloads(
+        "LPOP", "LPOP", "list", prepare=_LONG_LIST_SETUP, max_requests=2 * KEY_COUNT
+    ),
+    *_collection_workloads(
+        "RPOP", "RPOP", "list", prepare=_LONG_LIST_SETUP, max_requests=2 * KEY_COUNT
+    ),
     *_collection_workloads("SADD", "SADD", "set", _ELEMENT),
     *_collection_workloads(
-        "SPOP", "SPOP", "set", prepare=_LARGE_SET, max_requests=_MAX_POP_REQUESTS
+        "SPOP", "SPOP", "set", prepare=_LARGE_SET_SETUP, max_requests=_MAX_POP_REQUESTS
     ),
     *_collection_workloads("HSET", "HSET", "hash", _ELEMENT, _VALUE),
     *_collection_workloads(
@@ -347,24 +352,26 @@ WORKLOADS: Final[list[Workload]] = [
     ),
     *_collection_workloads("ZADD", "ZADD", "zset", _SCORE, _ELEMENT),
     *_collection_workloads(
-        "ZPOPMIN", "ZPOPMIN", "zset", prepare=_LARGE_ZSET, max_requests=_MAX_POP_REQUESTS
+        "ZPOPMIN", "ZPOPMIN", "zset", prepare=_LARGE_ZSET_SETUP, max_requests=_MAX_POP_REQUESTS
     ),
     *_collection_workloads("XADD", "XADD", "stream", "*", "field", _VALUE),
     _consumer_group_workload(
         "XREADGROUP COUNT 10", "XREADGROUP GROUP group one COUNT 10 STREAMS stream >"
     ),
     _consumer_group_workload("XACK", "XACK stream group 1-__rand_int__"),
-    *_collection_workloads("ZRANK of 1000000", "ZRANK", "zset", _ELEMENT, fills=_HUGE_ZSET),
+    *_collection_workloads("ZRANK of 1000000", "ZRANK", "zset", _ELEMENT, fills=_HUGE_ZSET_FILL),
     _slow_command_workload("LRANGE_100", "LRANGE", "list", "0", "99", requests=50_000),
     _slow_command_workload("LRANGE_300", "LRANGE", "list", "0", "299", requests=20_000),
     _slow_command_workload("LRANGE_600", "LRANGE", "list", "0", "599", requests=10_000),
-    _slow_command_workload("HGETALL of 1000", "HGETALL", "hash", requests=5_000, fills=_WIDE_HASH),
     _slow_command_workload(
-        "SINTER of 100000", "SINTER", "one", "other", requests=200, fills=_TWO_SETS
+        "HGETALL of 1000", "HGETALL", "hash", requests=5_000, fills=_WIDE_HASH_FILL
+    ),
+    _slow_command_workload(
+        "SINTER of 100000", "SINTER", "one", "other", requests=200, fills=_TWO_SETS_FILL
     ),
     *(
         _pipelined_workload(request, data)
-        for data, requests in _COMMANDS_BY_SETUP.items()
+        for data, requests in _COMMANDS_BY_SETUP_COMMAND.items()
         for request in requests
     ),
 ]

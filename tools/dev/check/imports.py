@@ -12,7 +12,7 @@ from .sources import SourceFile, Violation, walk
 
 #: The layers from bottom to top. A module may only import from its own layer or a lower one, even
 #: for type checking. The longest matching path determines a module's layer.
-_LAYERS: Final = (
+_PATHS_BY_LAYER: Final = (
     ("slots",),
     ("gossip",),
     ("gossip/durable",),
@@ -59,11 +59,11 @@ _LAYERS: Final = (
     ("tools/dev",),
     ("tests",),
 )
-LAYERS: Final[Mapping[str, int]] = {
-    place: number for number, places in enumerate(_LAYERS) for place in places
+LAYER_BY_PATH: Final[Mapping[str, int]] = {
+    place: number for number, places in enumerate(_PATHS_BY_LAYER) for place in places
 }
 #: Up to this layer, code must not wait, read clocks, use randomness or access files and sockets.
-PURE_LAYER_MAX: Final = LAYERS["node/machine"]
+HIGHEST_IO_FREE_LAYER: Final = LAYER_BY_PATH["node/machine"]
 IMPURE_MODULES: Final[Mapping[str, str]] = {
     "asyncio": "trio, in node/runtime/",
     "datetime": "`now` in integer milliseconds, handed in",
@@ -114,7 +114,7 @@ _BANNED_IMPORT_EXEMPTION: Final = ("tools/cache/event_loops.py", "asyncio")
 def layer_of(parts: Sequence[str]) -> int | None:
     """Return the layer of a module, given the parts of its path."""
     for depth in (3, 2, 1):
-        layer = LAYERS.get("/".join(parts[:depth]))
+        layer = LAYER_BY_PATH.get("/".join(parts[:depth]))
         if layer is not None:
             return layer
     return None
@@ -124,16 +124,16 @@ def _layer_of_source(source: SourceFile) -> int | None:
     return layer_of(PurePosixPath(source.path).with_suffix("").parts)
 
 
-def _runtime_nodes(tree: ast.AST) -> Iterator[ast.AST]:
+def _nodes_outside_type_checking(tree: ast.AST) -> Iterator[ast.AST]:
     """Yield all AST nodes except those under `if TYPE_CHECKING:`."""
     for child in ast.iter_child_nodes(tree):
         if isinstance(child, ast.If) and "TYPE_CHECKING" in ast.dump(child.test):
             for other in child.orelse:
                 yield other
-                yield from _runtime_nodes(other)
+                yield from _nodes_outside_type_checking(other)
             continue
         yield child
-        yield from _runtime_nodes(child)
+        yield from _nodes_outside_type_checking(child)
 
 
 @cache
@@ -144,7 +144,7 @@ def imports_of(source: SourceFile, *, with_types: bool = False) -> Sequence[tupl
     """
     package = ["clustrio", *PurePosixPath(source.path).parent.parts]
     found = []
-    for node in walk(source.tree) if with_types else _runtime_nodes(source.tree):
+    for node in walk(source.tree) if with_types else _nodes_outside_type_checking(source.tree):
         if isinstance(node, ast.Import):
             found += [(node.lineno, alias.name) for alias in node.names]
         elif isinstance(node, ast.ImportFrom):
@@ -154,7 +154,7 @@ def imports_of(source: SourceFile, *, with_types: bool = False) -> Sequence[tupl
     return found
 
 
-def is_name_under(name: str, banned: str) -> bool:
+def is_module_or_submodule(name: str, banned: str) -> bool:
     return name == banned or name.startswith(banned + ".")
 
 
@@ -216,7 +216,7 @@ def _module_name(path: str) -> str:
 
 def check_purity(source: SourceFile) -> Iterator[Violation]:
     """Report uses of clocks, randomness, files or sockets below `node/runtime/`."""
-    if (layer := _layer_of_source(source)) is None or layer > PURE_LAYER_MAX:
+    if (layer := _layer_of_source(source)) is None or layer > HIGHEST_IO_FREE_LAYER:
         return
     for line, name in imports_of(source):
         for banned, instead in IMPURE_MODULES.items():
@@ -224,7 +224,7 @@ def check_purity(source: SourceFile) -> Iterator[Violation]:
                 name in (_THREAD_LOCAL_IMPORT, _BYTES_IO_IMPORT)
                 or source.path in _CORE_SELECTION_FILES
             )
-            if is_name_under(name, banned) and not is_allowed:
+            if is_module_or_submodule(name, banned) and not is_allowed:
                 yield Violation(source.path, line, f"imports {banned} in a pure package: {instead}")
 
 
@@ -234,7 +234,7 @@ def check_built_in_extension_imports(source: SourceFile) -> Iterator[Violation]:
         return
     for line, name in imports_of(source, with_types=True):
         is_allowed = name.startswith(("clustrio.extension.", "clustrio.node.modules."))
-        if is_name_under(name, "clustrio") and not is_allowed:
+        if is_module_or_submodule(name, "clustrio") and not is_allowed:
             yield Violation(
                 source.path, line, f"imports {name}: use clustrio.extension, or improve it"
             )
@@ -249,10 +249,10 @@ def check_shared_test_code(source: SourceFile) -> Iterator[Violation]:
     for line, name in imports_of(source, with_types=True):
         # The name is either a module of the package, or is defined in one.
         is_local = package in (name.rsplit(".", 1)[0], name.rsplit(".", 2)[0])
-        is_shared = is_name_under(name, _TEST_SUPPORT_PACKAGE)
-        if is_name_under(name, _TESTS_PACKAGE) and not (is_local or is_shared):
+        is_shared = is_module_or_submodule(name, _TEST_SUPPORT_PACKAGE)
+        if is_module_or_submodule(name, _TESTS_PACKAGE) and not (is_local or is_shared):
             yield Violation(source.path, line, f"imports {name}: move it to tests/support/")
-        elif is_name_under(name, _BENCHMARKS_PACKAGE) and not path.match("test_*bench.py"):
+        elif is_module_or_submodule(name, _BENCHMARKS_PACKAGE) and not path.match("test_*bench.py"):
             yield Violation(source.path, line, f"imports {name}: move it to tools/dev/workloads/")
 
 
@@ -260,7 +260,10 @@ def check_banned_imports(source: SourceFile) -> Iterator[Violation]:
     """Report imports of modules that have a better replacement."""
     for line, name in imports_of(source):
         for banned, instead in BANNED_IMPORTS.items():
-            if is_name_under(name, banned) and (source.path, banned) != _BANNED_IMPORT_EXEMPTION:
+            if (
+                is_module_or_submodule(name, banned)
+                and (source.path, banned) != _BANNED_IMPORT_EXEMPTION
+            ):
                 yield Violation(source.path, line, f"imports {banned}: use {instead}")
 
 

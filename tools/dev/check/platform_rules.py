@@ -4,7 +4,7 @@ import ast
 from collections.abc import Iterator
 from typing import Final
 
-from .imports import imports_of, is_name_under
+from .imports import imports_of, is_module_or_submodule
 from .sources import SourceFile, Violation, walk
 
 #: The files and directories that may depend on the operating system.
@@ -21,14 +21,14 @@ _UNPORTABLE_MODULES: Final = (
 )
 #: Only tests may use these: `select` differs between systems, and Linux users have no psutil.
 _TEST_ONLY_MODULES: Final = ("psutil", "select")
-_PLATFORM_CHECKS: Final = ("os.name", "platform.system", "sys.platform")
+_PLATFORM_DETECTION_NAMES: Final = ("os.name", "platform.system", "sys.platform")
 #: Only tests may load a library, or ask whether Linux's fast path is in use.
 _TEST_ONLY_NAMES: Final = (
     *("ctypes.CDLL", "ctypes.WinDLL", "ctypes.cdll", "ctypes.windll"),
     "clustrio.node.platforms.USES_LINUX_FEATURES",
 )
 #: Looking up an optional name in one of these modules is also a platform check.
-_PROBED_MODULES: Final = ("mmap", "os", "select", "signal", "socket", "time")
+_MODULES_WITH_OPTIONAL_NAMES: Final = ("mmap", "os", "select", "signal", "socket", "time")
 
 #: `node/runtime` may only use the constants and the `_PURE_SYSTEM_APIS` names of these.
 _SYSTEM_APIS: Final = (
@@ -79,16 +79,16 @@ def _import_uses(node: ast.AST, names: dict[str, str]) -> Iterator[tuple[int, st
             yield from _import_uses(child, names)
 
 
-def _is_name_under_any(name: str, prefixes: tuple[str, ...]) -> bool:
-    return any(is_name_under(name, prefix) for prefix in prefixes)
+def _is_in_any_module(name: str, prefixes: tuple[str, ...]) -> bool:
+    return any(is_module_or_submodule(name, prefix) for prefix in prefixes)
 
 
-def _feature_probes(source: SourceFile) -> Iterator[tuple[int, str]]:
+def _optional_name_lookups(source: SourceFile) -> Iterator[tuple[int, str]]:
     """Yield the calls that look up a name that may be missing from a system module."""
     for node in walk(source.tree):
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
             is_probe = (node.func.id, len(node.args)) in (("hasattr", 2), ("getattr", 3))
-            if is_probe and ast.unparse(node.args[0]) in _PROBED_MODULES:
+            if is_probe and ast.unparse(node.args[0]) in _MODULES_WITH_OPTIONAL_NAMES:
                 yield node.lineno, ast.unparse(node)
 
 
@@ -98,13 +98,13 @@ def check_platform_dependencies(source: SourceFile) -> Iterator[Violation]:
         return
     is_test = source.path.startswith("tests/")
     modules = _UNPORTABLE_MODULES if is_test else _UNPORTABLE_MODULES + _TEST_ONLY_MODULES
-    names = _PLATFORM_CHECKS if is_test else _PLATFORM_CHECKS + _TEST_ONLY_NAMES
-    found = [each for each in imports_of(source) if _is_name_under_any(each[1], modules)]
-    found += _feature_probes(source)
+    names = _PLATFORM_DETECTION_NAMES if is_test else _PLATFORM_DETECTION_NAMES + _TEST_ONLY_NAMES
+    found = [each for each in imports_of(source) if _is_in_any_module(each[1], modules)]
+    found += _optional_name_lookups(source)
     # Searching the text first avoids a slow walk through most files.
     if any(word in source.text for word in ("platform", "os.name", "from os ", "ctypes")):
         uses = _import_uses(source.tree, _imported_names(source))
-        found += [each for each in uses if _is_name_under_any(each[1], names)]
+        found += [each for each in uses if _is_in_any_module(each[1], names)]
     location = "tests/support/platforms.py" if is_test else "node/platforms"
     for line, name in found:
         yield Violation(source.path, line, f"{name} depends on the platform: use {location}")
@@ -117,8 +117,8 @@ def check_system_calls(source: SourceFile) -> Iterator[Violation]:
     for line, name in _import_uses(source.tree, _imported_names(source)):
         is_constant = name.rpartition(".")[2].isupper()
         if (
-            _is_name_under_any(name, _SYSTEM_APIS)
-            and not _is_name_under_any(name, _PURE_SYSTEM_APIS)
+            _is_in_any_module(name, _SYSTEM_APIS)
+            and not _is_in_any_module(name, _PURE_SYSTEM_APIS)
             and not is_constant
         ):
             yield Violation(source.path, line, f"{name} uses the system: call node/platforms")

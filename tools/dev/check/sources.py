@@ -40,7 +40,7 @@ class SourceFile:
     def is_python(self) -> bool:
         return self.path.endswith(".py")
 
-    def prose_lines(self) -> set[int]:
+    def comment_and_docstring_lines(self) -> set[int]:
         """Return the numbers of the lines that hold only a comment or a part of a docstring."""
         lines, mark = self.text.splitlines(), "--" if self.path.endswith(".lua") else "#"
         found = {number for number, line in enumerate(lines, 1) if line.lstrip().startswith(mark)}

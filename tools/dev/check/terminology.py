@@ -32,11 +32,13 @@ _REPLACEMENTS: Final[Mapping[str, str]] = {
     r"plain nodes?": "non-durable node",
     r"(?:takes?|took|taking) the lead": "is promoted",
 }
-_PHRASES: Final = [
+_BANNED_PHRASE_PATTERNS: Final = [
     (re.compile(rf"\b{pattern}\b", re.IGNORECASE), advice)
     for pattern, advice in _REPLACEMENTS.items()
 ]
-_ANY_PHRASE: Final = re.compile("|".join(each.pattern for each, _ in _PHRASES), re.IGNORECASE)
+_ANY_BANNED_PHRASE_PATTERN: Final = re.compile(
+    "|".join(each.pattern for each, _ in _BANNED_PHRASE_PATTERNS), re.IGNORECASE
+)
 _CHECKED_SUFFIXES: Final = (
     ".md",
     ".py",
@@ -58,9 +60,9 @@ _QUOTED_NAME: Final = re.compile(r"`[^`]*`")
 def violations_in(path: str, text: str) -> Iterator[Violation]:
     """Yield the discouraged phrases in one file."""
     for number, line in enumerate(text.splitlines(), 1):
-        if not _ANY_PHRASE.search(line):
+        if not _ANY_BANNED_PHRASE_PATTERN.search(line):
             continue
-        for phrase, advice in _PHRASES:
+        for phrase, advice in _BANNED_PHRASE_PATTERNS:
             if found := phrase.search(_QUOTED_NAME.sub("", line)):
                 yield Violation(path, number, f"instead of {found[0]!r}, write: {advice}")
 

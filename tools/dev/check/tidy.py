@@ -25,7 +25,7 @@ from .imports import (
     check_root_modules,
     check_shared_test_code,
     imports_of,
-    is_name_under,
+    is_module_or_submodule,
 )
 from .platform_rules import check_platform_dependencies, check_system_calls
 from .sources import SourceFile, Violation, read_sources, walk
@@ -34,16 +34,16 @@ from .words import BANNED_WORDS, THIRD_PARTY_NAMES
 COLUMNS_MAX: Final = 100
 FILE_LINES_MAX: Final = 500
 #: The limit for a file with a single class, which is easier to read than a chain of base classes.
-CLASS_FILE_LINES_MAX: Final = 1000
+SINGLE_CLASS_FILE_LINES_MAX: Final = 1000
 FUNCTION_LINES_MAX: Final = 70
 #: Directive names are those of Redis.
 _NAME_CHECK_EXEMPT_PREFIX: Final = "node/config/declarations"
 _UNFINISHED_WORK_MARKER: Final = re.compile(r"\b(" + "TO" + r"DO|FIX" + r"ME)\b")
-_MACHINE_PATH: Final = re.compile(r"(?<![\w.:/])/(?:work|home|root|Users)/\w")
+_MACHINE_SPECIFIC_PATH_PATTERN: Final = re.compile(r"(?<![\w.:/])/(?:work|home|root|Users)/\w")
 #: The functions with which tests wait for other processes.
-_WAIT_FUNCTIONS_FILE: Final = "tests/support/waiting.py"
+_TEST_WAIT_HELPERS_PATH: Final = "tests/support/waiting.py"
 _NOT_SHIPPED: Final = ("docs/", "tests/", "tools/dev/")
-_TEXT_FLAGS: Final = ("text", "universal_newlines")
+_SUBPROCESS_TEXT_KEYWORDS: Final = ("text", "universal_newlines")
 _FILE_OPEN_FUNCTIONS: Final = ("open", "fdopen", "TemporaryFile", "NamedTemporaryFile")
 _TEXT_MODE: Final = re.compile(r"'[rwax][t+]*'")
 _IDENTIFIER_PATTERN: Final = re.compile(r"[^\W\d]\w*")
@@ -118,10 +118,12 @@ def check_line_length(source: SourceFile) -> Iterator[Violation]:
 
 def check_code_length(source: SourceFile) -> Iterator[Violation]:
     """Report long files and functions. Comments and docstrings don't count."""
-    prose = source.prose_lines()
+    prose = source.comment_and_docstring_lines()
     count = source.text.count("\n") - len(prose)
     limit = (
-        CLASS_FILE_LINES_MAX if len(_CLASS_PATTERN.findall(source.text)) == 1 else FILE_LINES_MAX
+        SINGLE_CLASS_FILE_LINES_MAX
+        if len(_CLASS_PATTERN.findall(source.text)) == 1
+        else FILE_LINES_MAX
     )
     if count > limit:
         yield Violation(source.path, 1, f"{count} lines, {limit} at most: split the file")
@@ -144,7 +146,7 @@ def check_unfinished_work_markers(source: SourceFile) -> Iterator[Violation]:
 def check_machine_specific_paths(source: SourceFile) -> Iterator[Violation]:
     """Report machine-specific paths."""
     for number, line in enumerate(source.text.splitlines(), 1):
-        if found := _MACHINE_PATH.search(line):
+        if found := _MACHINE_SPECIFIC_PATH_PATTERN.search(line):
             yield Violation(source.path, number, f"{found[0]}... is a path of one machine only")
 
 
@@ -185,7 +187,10 @@ def _uses_default_encoding(call: ast.Call) -> bool:
     keywords = {each.arg: each.value for each in call.keywords}
     if "encoding" in keywords:
         return False
-    if any(ast.unparse(keywords.get(name, ast.Constant(0))) == "True" for name in _TEXT_FLAGS):
+    if any(
+        ast.unparse(keywords.get(name, ast.Constant(0))) == "True"
+        for name in _SUBPROCESS_TEXT_KEYWORDS
+    ):
         return True
     function = ast.unparse(call.func)
     name = function.rpartition(".")[2]
@@ -216,10 +221,10 @@ def check_nested_attribute_assignments(source: SourceFile) -> Iterator[Violation
 
 def check_sleeps_in_tests(source: SourceFile) -> Iterator[Violation]:
     """Report sleeps in tests that don't use real processes or sockets."""
-    if not source.path.startswith("tests/") or source.path == _WAIT_FUNCTIONS_FILE:
+    if not source.path.startswith("tests/") or source.path == _TEST_WAIT_HELPERS_PATH:
         return
     if any(
-        is_name_under(name, "subprocess") or is_name_under(name, "socket")
+        is_module_or_submodule(name, "subprocess") or is_module_or_submodule(name, "socket")
         for _, name in imports_of(source)
     ):
         return

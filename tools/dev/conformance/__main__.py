@@ -23,7 +23,7 @@ from typing import Final
 
 from attrs import asdict
 
-from .left_out import Exclusions, read_exclusions
+from .exclusions import Exclusions, read_exclusions
 from .suite import REAL_PROGRAM_CHOICES, TIMEOUT_S, RedisTestSuite, SuiteError, UnitResult
 
 _NAME_WIDTH: Final = 40

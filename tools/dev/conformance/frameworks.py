@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from .left_out import Exclusions, read_exclusions
+from .exclusions import Exclusions, read_exclusions
 from .serving import running_server
 
 _EXCLUSIONS_PATH: Final = Path(__file__).with_name("left_out_frameworks.toml")
@@ -54,7 +54,7 @@ def main(argv: Sequence[str]) -> int:
             "PYTHONPATH": os.pathsep.join(filter(None, (directory, os.environ.get("PYTHONPATH")))),
             "REDIS_OM_URL": f"redis://127.0.0.1:{port}?decode_responses=True",
             "CLUSTRIO_PORT": str(port),
-            "CLUSTRIO_LEFT_OUT": json.dumps(exclusions.units),
+            "CLUSTRIO_LEFT_OUT": json.dumps(exclusions.reasons_by_unit_pattern),
         }
         pytest = (
             options.python.absolute(),

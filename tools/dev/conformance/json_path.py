@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from ....extension import Error
 from ....node.modules.json.paths import parse_path_argument
-from .left_out import read_exclusions
+from .exclusions import read_exclusions
 
 _EXCLUSIONS_PATH: Final = Path(__file__).with_name("left_out_json_path.toml")
 

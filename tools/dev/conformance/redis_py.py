@@ -18,7 +18,7 @@ from typing import Final
 import pytest
 
 from ...common.archives import extract_tar
-from .left_out import Exclusions, read_exclusions
+from .exclusions import Exclusions, read_exclusions
 from .serving import PRIMARY_COUNT, TIMEOUT_S, running_server
 
 _EXCLUSIONS_PATH: Final = Path(__file__).with_name("left_out_redis_py.toml")

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from ...local.cluster import PROCESSES, LocalCluster
-from ...local.internal_options import NO_RELAY
+from ...local.cluster import PROCESSES_MODE, LocalCluster
+from ...local.internal_options import NO_RELAY_OPTIONS
 from ...local.server_process import CLUSTRIO, ServerProcess
 
 PRIMARY_COUNT: Final = 3
@@ -25,9 +25,9 @@ def running_server(*, is_cluster: bool) -> Iterator[int]:
     with LocalCluster(
         PRIMARY_COUNT,
         0,
-        mode=PROCESSES,
+        mode=PROCESSES_MODE,
         node_timeout_ms=1000 * TIMEOUT_S,
         options=options,
-        _internal=NO_RELAY,
+        _internal=NO_RELAY_OPTIONS,
     ) as nodes:
         yield nodes.nodes[0].port

@@ -24,16 +24,16 @@ _CLUSTRIO_LAUNCHERS: Final = {
     "redis-server": "from clustrio.node.__main__ import main\nsys.exit(main())",
     "redis-sentinel": "from clustrio.tools.sentinel.cli import main\nsys.exit(main(sys.argv[1:]))",
 }
-HALF_THE_SENTINELS: Final = "half-the-sentinels"
+MIXED_SENTINELS_CHOICE: Final = "half-the-sentinels"
 #: Real programs that can run alongside ours or replace them.
 REAL_PROGRAM_CHOICES: Final = (
     "redis-server",
     "valkey-server",
     "redis-sentinel",
-    HALF_THE_SENTINELS,
+    MIXED_SENTINELS_CHOICE,
 )
 #: The runner puts each sentinel in a numbered directory. The odd ones run the real program.
-_ALTERNATE_SENTINELS_SCRIPT: Final = """import os
+_MIXED_SENTINELS_LAUNCHER: Final = """import os
 if sys.argv[1].partition("/")[0][-1] in "13579":
     os.execv({path!r}, ["redis-sentinel", *sys.argv[1:]])
 """
@@ -148,8 +148,8 @@ class RedisTestSuite:
     ) -> None:
         self._directory = directory
         self._timeout_s = timeout_s
-        self._logs = logs or directory / "logs"
-        self._logs.mkdir(parents=True, exist_ok=True)
+        self._log_directory = logs or directory / "logs"
+        self._log_directory.mkdir(parents=True, exist_ok=True)
         self._base_port = base_port
         self._with_slow = with_slow
         if not (source / "tests" / "test_helper.tcl").is_file():
@@ -169,7 +169,7 @@ class RedisTestSuite:
                     (directory / runner / entry.name).symlink_to(entry.resolve())
         for name, (pattern, replacement) in _PATCHES.items():
             self._patch_file(name, pattern, replacement)
-        self._provide_programs(real)
+        self._install_executables(real)
 
     def _patch_file(self, name: str, pattern: str, replacement: str) -> None:
         """Replace the symlink to a file with a patched copy."""
@@ -187,7 +187,7 @@ class RedisTestSuite:
             else:
                 path.write_text(re.sub(pattern, replacement, original.read_text()))
 
-    def _provide_programs(self, real: Collection[str]) -> None:
+    def _install_executables(self, real: Collection[str]) -> None:
         programs = self._directory / "src"
         programs.mkdir()
         for name in _REDIS_TOOLS:
@@ -202,8 +202,8 @@ class RedisTestSuite:
             if program_name in real:
                 (programs / name).symlink_to(_find_program(program_name))
                 continue
-            if name == "redis-sentinel" and HALF_THE_SENTINELS in real:
-                main = _ALTERNATE_SENTINELS_SCRIPT.format(path=_find_program(name)) + main
+            if name == "redis-sentinel" and MIXED_SENTINELS_CHOICE in real:
+                main = _MIXED_SENTINELS_LAUNCHER.format(path=_find_program(name)) + main
             program = programs / name
             program.write_text(f"#!{sys.executable}\nimport sys\n{main}\n")
             program.chmod(0o755)
@@ -212,7 +212,7 @@ class RedisTestSuite:
         self, name: str, runner: str, *args: str
     ) -> subprocess.CompletedProcess[str]:
         """Run one of Redis' runners, and save its output in the log with this name."""
-        log = self._logs / f"{name.replace('/', '-')}.log"
+        log = self._log_directory / f"{name.replace('/', '-')}.log"
         with log.open("w+", errors="backslashreplace") as output:
             process = subprocess.Popen(
                 [self._shell, f"tests/{runner}.tcl", *args],

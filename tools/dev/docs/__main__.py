@@ -18,11 +18,11 @@ from .. import REPOSITORY_ROOT
 from ..browser import CHROMIUM
 from . import classes, commands
 from .check import check_in_browser, dead_links, list_pages
-from .collect import collect_pages, collect_sources
-from .examples import transcripts
+from .collect import collect_pages, copy_documented_modules
+from .examples import transcripts_by_command
 from .reference import directives_page, shell_commands_page
 from .scenes import failover_steps_script
-from .simulator.build import build as build_simulator
+from .simulator.build import build_static_site as build_simulator
 from .status import add_notices
 
 _SITE_DIRECTORY: Final = REPOSITORY_ROOT / "build" / "site"
@@ -46,7 +46,7 @@ def write_pages(directory: Path, examples: Mapping[str, str]) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")
     add_notices(pages)
-    collect_sources(directory / "source")
+    copy_documented_modules(directory / "source")
     # zensical expects all of its input in one directory.
     shutil.copytree(
         REPOSITORY_ROOT / "docs" / "overrides", directory / "overrides", dirs_exist_ok=True
@@ -56,7 +56,7 @@ def write_pages(directory: Path, examples: Mapping[str, str]) -> None:
 
 def build_pages(directory: Path) -> Path:
     """Build the site without the simulator, and return the output directory."""
-    write_pages(directory, transcripts())
+    write_pages(directory, transcripts_by_command())
     command = [sys.executable, "-m", "zensical", "build", "--clean", "--strict", "--config-file"]
     if subprocess.run([*command, directory / "zensical.toml"], check=False).returncode:
         raise SystemExit("the site cannot be built")

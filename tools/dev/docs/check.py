@@ -27,7 +27,7 @@ _EXTERNAL_RESOURCES_SCRIPT: Final = """\
 performance.getEntriesByType('resource').map(entry => entry.name)
   .filter(name => !name.startsWith(location.origin))"""
 #: Lists the table rows that fill most of the window, usually because of a squeezed column.
-_TALL_ROWS_SCRIPT: Final = """[...document.querySelectorAll('tr')]
+_FIND_TALL_TABLE_ROWS_SCRIPT: Final = """[...document.querySelectorAll('tr')]
   .filter(row => row.offsetHeight > 0.6 * innerHeight)
   .map(row => `${row.offsetHeight} pixels tall: ${row.cells[0].textContent.slice(0, 40)}`)"""
 _ANIMATIONS_DONE_SCRIPT: Final = """\
@@ -86,7 +86,7 @@ def check_in_browser(site: Path, pages: Iterable[str]) -> Iterator[str]:
         for name in pages:
             browser.open(address + name)
             is_there = f"location.href === {json.dumps(address + name)}"
-            browser.wait(f"{is_there} && document.readyState === 'complete'")
+            browser.wait_until_truthy(f"{is_there} && document.readyState === 'complete'")
             browser.evaluate(axe)
             for (width, height), scheme in product(_VIEWPORT_SIZES, _COLOR_SCHEMES):
                 browser.resize(width, height)
@@ -97,16 +97,16 @@ def check_in_browser(site: Path, pages: Iterable[str]) -> Iterator[str]:
 def _check_page(browser: Browser, width: int, scheme: str) -> Iterator[str]:
     browser.emulate_media(prefers_color_scheme=scheme, prefers_reduced_motion="reduce")
     # The simulator is a page without the theme.
-    browser.wait(
+    browser.wait_until_truthy(
         f"[undefined, '{_COLOR_SCHEMES[scheme]}'].includes(document.body.dataset.mdColorScheme)"
     )
     # Wait for transitions to end, to avoid checking intermediate colors.
-    browser.wait(_ANIMATIONS_DONE_SCRIPT)
+    browser.wait_until_truthy(_ANIMATIONS_DONE_SCRIPT)
     needed = browser.evaluate("document.documentElement.scrollWidth")
     if needed > width:
         yield f"scrolls sideways, since it needs {needed} pixels"
-    yield from (f"a table row is {row}" for row in browser.evaluate(_TALL_ROWS_SCRIPT))
+    yield from (f"a table row is {row}" for row in browser.evaluate(_FIND_TALL_TABLE_ROWS_SCRIPT))
     yield from browser.evaluate(ACCESSIBILITY_CHECK_SCRIPT)
     yield from (f"loads {name}" for name in browser.evaluate(_EXTERNAL_RESOURCES_SCRIPT))
-    yield from browser.problems
-    browser.problems.clear()
+    yield from browser.page_errors
+    browser.page_errors.clear()

@@ -4,10 +4,10 @@ import json
 from collections.abc import Iterator
 from typing import Final
 
-from .... import _MODULES, extension
+from .... import _MODULE_BY_EXPORT, extension
 
 #: For each page: its title, the module prefix of its classes, and the classes that they return.
-_PAGES: Final = {
+_API_PAGE_SPECS: Final = {
     "server": ("Embedded server API", "clustrio.tools.local.server", ()),
     "clusters": ("Local cluster API", "clustrio.tools.local.", ("tools.local.node.Node",)),
     "caches": (
@@ -35,8 +35,8 @@ _CLASSES_WITH_HIDDEN_INIT: Final = frozenset({"Call", "Key"})
 
 def pages() -> Iterator[tuple[str, str]]:
     """Yield the name and text of each page."""
-    remaining = dict(_MODULES)
-    for name, (title, module_prefix, results) in _PAGES.items():
+    remaining = dict(_MODULE_BY_EXPORT)
+    for name, (title, module_prefix, results) in _API_PAGE_SPECS.items():
         exported = [each for each, module in remaining.items() if module.startswith(module_prefix)]
         remaining = {each: module for each, module in remaining.items() if each not in exported}
         blocks = [f"::: clustrio.{each}" for each in (*exported, *results)]

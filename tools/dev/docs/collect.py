@@ -15,9 +15,9 @@ from .. import REPOSITORY_ROOT
 from .scenes import embed_scenes
 
 _DOCS: Final = REPOSITORY_ROOT / "docs"
-_PAGES: Final = _DOCS / "pages"
+_PAGES_DIRECTORY: Final = _DOCS / "pages"
 #: Pages can link to the reference as if it were here.
-_REFERENCE: Final = _PAGES / "reference"
+_REFERENCE_DIRECTORY: Final = _PAGES_DIRECTORY / "reference"
 #: The base URL for links to source files. If it is empty, the links become plain text.
 _SOURCE_URL: Final = os.environ.get("SOURCE_URL", "")
 #: Image formats that are copied to the site.
@@ -30,7 +30,9 @@ _TITLE_PREFIX_PATTERN: Final = re.compile(r"\A# (?:clustrio )?[\w/, ]+: (\w)")
 _FILE_TABLE_PATTERN: Final = re.compile(
     r"^\| (?:files?|module)\b.*\n(?:\|.*\n?)+", re.MULTILINE | re.IGNORECASE
 )
-_NAVIGATION: Final = re.findall(r'= "([^"]+\.md)"', (_DOCS / "zensical.toml").read_text("utf-8"))
+_NAVIGATION_PAGE_PATHS: Final = re.findall(
+    r'= "([^"]+\.md)"', (_DOCS / "zensical.toml").read_text("utf-8")
+)
 
 _DOCUMENTED_MODULE_GLOBS: Final = (
     *("__init__.py", "tools/__init__.py", "tools/cache/**/*.py", "tools/local/**/*.py"),
@@ -50,12 +52,17 @@ def site_path_of(path: Path) -> Path:
     if path == REPOSITORY_ROOT / "README.md":
         # The README would otherwise replace the home page.
         return Path("about.md")
-    return path.relative_to(_PAGES if path.is_relative_to(_PAGES) else REPOSITORY_ROOT)
+    return path.relative_to(
+        _PAGES_DIRECTORY if path.is_relative_to(_PAGES_DIRECTORY) else REPOSITORY_ROOT
+    )
 
 
 def _is_page(path: Path) -> bool:
     """Return whether a file of the repository becomes a page."""
-    is_listed = path.is_relative_to(_PAGES) or site_path_of(path).as_posix() in _NAVIGATION
+    is_listed = (
+        path.is_relative_to(_PAGES_DIRECTORY)
+        or site_path_of(path).as_posix() in _NAVIGATION_PAGE_PATHS
+    )
     return path.suffix == ".md" and is_listed
 
 
@@ -71,7 +78,7 @@ def convert_to_page(text: str, path: Path) -> str:
 def _convert_prose(text: str, path: Path) -> str:
     def link(found: re.Match[str]) -> str:
         target = Path(os.path.normpath(path.parent / found[2]))
-        if not target.exists() and not target.is_relative_to(_REFERENCE):
+        if not target.exists() and not target.is_relative_to(_REFERENCE_DIRECTORY):
             raise SystemExit(f"{path}: there is no {found[2]}")
         if _is_page(target) or target.suffix in _IMAGE_SUFFIXES:
             address = os.path.relpath(site_path_of(target), site_path_of(path).parent)
@@ -118,7 +125,7 @@ def collect_pages(directory: Path) -> None:
     shutil.copytree(_DOCS / "assets", directory / "assets", dirs_exist_ok=True)
 
 
-def collect_sources(directory: Path) -> None:
+def copy_documented_modules(directory: Path) -> None:
     """Copy the modules that the site documents. Parsing all modules would take minutes."""
     shutil.rmtree(directory, ignore_errors=True)
     for source in (

@@ -7,7 +7,7 @@ from typing import Final
 from ....node.commands import load_families
 from ....node.dispatch.registry import CommandSpec, declared_commands
 from ...cli.declarations import command_title, usage_line
-from .markdown import safe
+from .markdown import escape
 
 #: Maps the group names in COMMAND DOCS to page titles.
 GROUP_TITLES: Final[Mapping[str, str]] = {
@@ -30,7 +30,7 @@ GROUP_TITLES: Final[Mapping[str, str]] = {
     "module": "Extensions",
 }
 #: Redis has all commands up to this version. Later ones come from Redis or Valkey.
-_LAST_COMMON_REDIS_VERSION: Final = 7
+_LAST_PRE_VALKEY_MAJOR_VERSION: Final = 7
 
 
 def commands_by_group() -> Mapping[str, Sequence[CommandSpec]]:
@@ -59,15 +59,17 @@ def _format_command_entry(spec: CommandSpec, example: str) -> str:
     parts = [
         f"## {command_title(spec)}",
         f"`{usage_line(spec)}`{{.syntax}}",
-        f"{safe(spec.summary)}.",
-        safe(details.strip()),
+        f"{escape(spec.summary)}.",
+        escape(details.strip()),
     ]
     if spec.deprecated:
         version, successor = spec.deprecated
         parts.append(f"Deprecated since {version}: use {successor}.")
     parts.append(example)
     categories = " ".join(f"`@{name}`" for name in spec.categories)
-    parts.append(f"{safe(spec.complexity)} · {_availability_text(spec)} · {categories}\n{{.facts}}")
+    parts.append(
+        f"{escape(spec.complexity)} · {_availability_text(spec)} · {categories}\n{{.facts}}"
+    )
     return "\n\n".join(filter(None, parts)) + "\n"
 
 
@@ -79,6 +81,6 @@ def _availability_text(spec: CommandSpec) -> str:
         return f"since {spec.since} of the module"
     return (
         f"since {spec.since}"
-        if major <= _LAST_COMMON_REDIS_VERSION
+        if major <= _LAST_PRE_VALKEY_MAJOR_VERSION
         else f"since {spec.since} in Redis or Valkey"
     )

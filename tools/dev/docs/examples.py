@@ -26,7 +26,7 @@ from ....node.client.replies import ReplyReader, TypedReply
 from ...cli.declarations import command_title, find_command
 from ...cli.replies import format_pretty, format_raw, quote_bytes, reply_text
 from ...local.cluster import LocalCluster
-from ...local.internal_options import NO_RELAY
+from ...local.internal_options import NO_RELAY_OPTIONS
 from ...local.server_process import CLUSTRIO, ServerProcess
 from ...local.shape import HOST
 
@@ -34,8 +34,8 @@ _EXAMPLES_PATH: Final = Path(__file__).with_name("examples.txt")
 _STEP_PATTERN: Final = re.compile(r"(?:@(?P<client>\w+) )?(?:(?P<mark>[!&]) )?(?P<command>.+)")
 _VARIABLE_PATTERN: Final = re.compile(r"\$(?:reply(?:\.\d)*|(?:port|id)\d)")
 #: Longer replies and lines are truncated. The site wraps the remaining text.
-_LINES_MAX: Final = 14
-_COLUMNS_MAX: Final = 160
+_REPLY_LINES_MAX: Final = 14
+_REPLY_COLUMNS_MAX: Final = 160
 _TIMEOUT_S: Final = 120.0
 
 
@@ -75,14 +75,16 @@ def _parse_step(step: str) -> re.Match[str]:
     return found
 
 
-def transcripts() -> Mapping[str, str]:
+def transcripts_by_command() -> Mapping[str, str]:
     """Return a Markdown transcript of each command's example."""
     examples = list(read_examples())
     texts = {}
     for section, start in (("servers", _running_servers), ("cluster", _running_cluster)):
         with start() as variables:
             for example in (each for each in examples if each.section == section):
-                texts[example.name] = example.skip_reason or transcript(example.steps, variables)
+                texts[example.name] = example.skip_reason or record_transcript(
+                    example.steps, variables
+                )
     return texts
 
 
@@ -101,12 +103,12 @@ def _running_servers() -> Iterator[Mapping[str, str]]:
 
 @contextlib.contextmanager
 def _running_cluster() -> Iterator[Mapping[str, str]]:
-    with LocalCluster(2, 1, node_timeout_ms=60_000, _internal=NO_RELAY) as cluster:
+    with LocalCluster(2, 1, node_timeout_ms=60_000, _internal=NO_RELAY_OPTIONS) as cluster:
         ports = {f"$port{node.number}": str(node.port) for node in cluster}
         yield ports | {f"$id{node.number}": node.node_id for node in cluster}
 
 
-def transcript(steps: Sequence[str], variables: Mapping[str, str]) -> str:
+def record_transcript(steps: Sequence[str], variables: Mapping[str, str]) -> str:
     """Run commands, and return a block of code that shows them with their replies."""
     lines = []
     reply = TypedReply(b"_", None)
@@ -117,7 +119,7 @@ def transcript(steps: Sequence[str], variables: Mapping[str, str]) -> str:
             port = variables[f"$port{name if name.isdigit() else 1}"]
             return stack.enter_context(contextlib.closing(_Client(int(port))))
 
-        client("1").clear()
+        client("1").flush_keys_and_functions()
         for step in map(_parse_step, steps):
             name, command = (
                 step["client"] or "1",
@@ -133,7 +135,7 @@ def transcript(steps: Sequence[str], variables: Mapping[str, str]) -> str:
                     raise SystemExit(f"{_EXAMPLES_PATH.name}: {command}: the connection was closed")
                 lines.append("(the server closes the connection)")
             else:
-                reply = client(name).read()
+                reply = client(name).read_reply()
                 if reply.is_error != (step["mark"] == "!"):
                     raise SystemExit(
                         f"{_EXAMPLES_PATH.name}: {command}: unexpected reply {format_pretty(reply)}"
@@ -161,12 +163,17 @@ def _substitute_variables(command: str, reply: TypedReply, variables: Mapping[st
 
 def _format_reply(reply: TypedReply) -> list[str]:
     is_text = (
-        reply.kind == b"$" and format_raw(reply).endswith(b"\n") and format_raw(reply).isascii()
+        reply.type_byte == b"$"
+        and format_raw(reply).endswith(b"\n")
+        and format_raw(reply).isascii()
     )
     lines = (reply_text(reply).strip() if is_text else format_pretty(reply)).splitlines()
-    if len(lines) > _LINES_MAX:
-        lines[_LINES_MAX - 1 :] = ["..."]
-    return [each if len(each) <= _COLUMNS_MAX else f"{each[:_COLUMNS_MAX]}..." for each in lines]
+    if len(lines) > _REPLY_LINES_MAX:
+        lines[_REPLY_LINES_MAX - 1 :] = ["..."]
+    return [
+        each if len(each) <= _REPLY_COLUMNS_MAX else f"{each[:_REPLY_COLUMNS_MAX]}..."
+        for each in lines
+    ]
 
 
 class _Client:
@@ -174,7 +181,7 @@ class _Client:
 
     def __init__(self, port: int) -> None:
         self._socket = socket.create_connection((HOST, port), _TIMEOUT_S)
-        self.read = ReplyReader(receive=lambda: self._socket.recv(65536)).read
+        self.read_reply = ReplyReader(receive=lambda: self._socket.recv(65536)).read
 
     def send(self, command: str) -> None:
         self._socket.sendall(f"{command}\r\n".encode())
@@ -183,11 +190,11 @@ class _Client:
         """Wait for a reply or EOF, and return whether the connection was closed."""
         return not self._socket.recv(1, socket.MSG_PEEK)
 
-    def clear(self) -> None:
+    def flush_keys_and_functions(self) -> None:
         # A server that has become a replica rejects both, but no later example stores data on it.
         for command in ("FLUSHALL", "FUNCTION FLUSH"):
             self.send(command)
-            self.read()
+            self.read_reply()
 
     def close(self) -> None:
         self._socket.close()

@@ -3,6 +3,6 @@
 import re
 
 
-def safe(text: str) -> str:
+def escape(text: str) -> str:
     """Escape Markdown's special characters."""
     return re.sub(r"([|<>*_\[\]])", r"\\\1", text)

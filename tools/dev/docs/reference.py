@@ -5,7 +5,7 @@ from itertools import groupby
 from ....node.config.declarations import AllDirectives
 from ....node.config.directive import AnyDirective, Trait
 from ...completion import all_parsers
-from .markdown import safe
+from .markdown import escape
 
 
 def directives_page() -> str:
@@ -27,15 +27,16 @@ def directives_page() -> str:
 
 
 def _directive_row(directive: AnyDirective) -> str:
-    default = directive.kind.text(directive.default)
-    metadata = [directive.kind.hint, "immutable" if directive.has_trait(Trait.IMMUTABLE) else ""]
+    default = directive.value_kind.format_for_get(directive.default)
+    metadata = [
+        directive.value_kind.allowed_values_hint,
+        "immutable" if directive.has_trait(Trait.IMMUTABLE) else "",
+    ]
     remark = "; ".join(item for item in metadata if item)
     description = f"{directive.doc} ({remark})" if remark else directive.doc
     shown = f"`{default}`" if default else ""
     # Add an anchor, so that other pages can link to the directive.
-    return (
-        f'| <span id="{directive.name}"></span>`{directive.name}` | {shown} | {safe(description)} |'
-    )
+    return f'| <span id="{directive.name}"></span>`{directive.name}` | {shown} | {escape(description)} |'
 
 
 def shell_commands_page() -> str:

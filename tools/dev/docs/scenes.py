@@ -8,7 +8,7 @@ from typing import Final
 from .simulator.build import record_scene
 
 #: For each scene: the simulator's link parameters and the caption.
-_SCENES: Final[Mapping[str, tuple[str, str]]] = {
+_SCENE_LINKS_AND_CAPTIONS: Final[Mapping[str, tuple[str, str]]] = {
     "calm": ("scene=calm", "Select a node and inject a fault."),
     "failover": ("scene=failover", "Node 1 is killed."),
     "partition": ("scene=partition", "A network partition isolates node 2."),
@@ -17,7 +17,7 @@ _SCENES: Final[Mapping[str, tuple[str, str]]] = {
     "durable": ("lesson=durable", "Both clusters get the same writes and the same failure."),
 }
 _SCENE_MARKER_PATTERN: Final = re.compile(r"^<!-- simulator: (\w+) -->$", re.MULTILINE)
-_KILL_AT_MS: Final = 3_000
+_KILL_PRIMARY_AT_MS: Final = 3_000
 #: The steps that `failover.js` draws.
 _FAILOVER_STEPS: Final = ["suspected", "suspected", "asks", "vote", "vote"]
 
@@ -26,7 +26,7 @@ def embed_scenes(text: str, depth: int) -> str:
     """Replace scene markers with placeholders for `site.js`. `depth` is the page's nesting."""
 
     def place(found: re.Match[str]) -> str:
-        link, caption = _SCENES[found[1]]
+        link, caption = _SCENE_LINKS_AND_CAPTIONS[found[1]]
         source = "../" * depth + "simulator/index.html"
         return (
             f'<div class="simulator" data-src="{source}" data-link="{link}"><p>{caption}</p></div>'
@@ -39,9 +39,9 @@ def failover_steps_script() -> str:
     """Return a script that lists each failover's steps, with their times and nodes."""
     steps = {}
     for killed_node in (1, 2, 3):
-        events = record_scene([[_KILL_AT_MS, "kill", killed_node, {}]])["events"]
+        events = record_scene([[_KILL_PRIMARY_AT_MS, "kill", killed_node, {}]])["events"]
         steps[killed_node] = [
-            (event["what"], event["t"] - _KILL_AT_MS, event.get("by") or event["n"])
+            (event["what"], event["t"] - _KILL_PRIMARY_AT_MS, event.get("by") or event["n"])
             for event in events
             if event["what"] in _FAILOVER_STEPS
         ]

@@ -12,11 +12,11 @@ from .. import REPOSITORY_ROOT
 #: Each entry maps a label to a page, or to the entries of a section.
 Navigation: TypeAlias = Sequence[Mapping[str, "str | Navigation"]]
 
-_NOTICES: Final = {
+_NOTICE_BY_STATUS: Final = {
     "beta": "This feature is ready to try, but may have gaps.",
     "experimental": "This is a new design that may still change.",
 }
-_STATUS_LABEL_PATTERN: Final = re.compile(rf"\(({'|'.join(_NOTICES)})\)$")
+_STATUS_LABEL_PATTERN: Final = re.compile(rf"\(({'|'.join(_NOTICE_BY_STATUS)})\)$")
 
 
 def page_statuses(navigation: Navigation, inherited: str = "") -> Iterator[tuple[str, str]]:
@@ -39,5 +39,5 @@ def add_notices(pages: Path) -> None:
         path = pages / name
         title, _, body = path.read_text(encoding="utf-8").partition("\n")
         link = Path(os.path.relpath(pages / "about.md", path.parent)).as_posix()
-        notice = f"[**{status.capitalize()}.**]({link}#project-status) {_NOTICES[status]}"
+        notice = f"[**{status.capitalize()}.**]({link}#project-status) {_NOTICE_BY_STATUS[status]}"
         path.write_text(f"{title}\n\n{notice}\n{{ .status data-search-exclude }}\n{body}", "utf-8")

@@ -41,7 +41,7 @@ _CHART_SECTIONS: Final = (
 )
 _WIDTH: Final = 560
 _MARGIN: Final = 16
-_BARS_LEFT: Final = 164
+_BARS_LEFT_X: Final = 164
 _BARS_WIDTH: Final = 240
 _ROW_HEIGHT: Final = 24
 _STYLE: Final = """<style>
@@ -74,18 +74,18 @@ def cpu_and_memory_chart(page: str) -> str:
         for title, unit, bars in _CHART_SECTIONS
     ]
     legend = "The line is the best of Redis and Valkey. Shorter is better."
-    return _draw(parts, "CPU and memory", legend)
+    return _draw_ratio_chart(parts, "CPU and memory", legend)
 
 
-def misses_chart(page: str) -> str:
+def miss_ratio_chart(page: str) -> str:
     """Compare adaptive eviction with LRU in Redis and Valkey, when 10% of the data fits."""
     rows = re.findall(r"^\| (\w+) \| 10% \| \S+ \| (\S+) \| (\S+) \| \S+ \| (\S+) \|$", page, re.M)
     bars = [(name, min(map(float, others)), float(own)) for name, *others, own in rows]
     legend = "The line is LRU in Redis or Valkey. Shorter is better."
-    return _draw([("Misses with a tenth of the data", "%", bars)], "Misses", legend)
+    return _draw_ratio_chart([("Misses with a tenth of the data", "%", bars)], "Misses", legend)
 
 
-def _draw(parts: list[ChartSection], subject: str, legend: str) -> str:
+def _draw_ratio_chart(parts: list[ChartSection], subject: str, legend: str) -> str:
     """Draw a chart in which each bar is the ratio of our value to the other servers' value."""
     scale = _BARS_WIDTH / max(own / other for _, _, bars in parts for _, other, own in bars)
     shapes: list[str] = []
@@ -115,10 +115,10 @@ def _draw_section(title: str, unit: str, bars: list[Bar], top: int, scale: float
         y = top + number * _ROW_HEIGHT
         width = scale * own / other
         yield _svg_text("label", _MARGIN, y, label)
-        yield f'<rect class="bar" x="{_BARS_LEFT}" y="{y + 4}" width="{width:.0f}" height="14"/>'
+        yield f'<rect class="bar" x="{_BARS_LEFT_X}" y="{y + 4}" width="{width:.0f}" height="14"/>'
         yield _svg_text("end", ours, y, f"{own:g}")
         yield _svg_text("quiet end", theirs, y, f"{other:g}")
-    x, end = round(_BARS_LEFT + scale), top + (len(bars) + 1) * _ROW_HEIGHT
+    x, end = round(_BARS_LEFT_X + scale), top + (len(bars) + 1) * _ROW_HEIGHT
     yield f'<line x1="{x}" x2="{x}" y1="{top + _ROW_HEIGHT}" y2="{end}"/>'
 
 
@@ -127,12 +127,14 @@ def _svg_text(classes: str, x: int, top: int, text: str) -> str:
 
 
 if __name__ == "__main__":
-    pictures = {
+    svg_by_path = {
         _BENCH_DIRECTORY / "chart.svg": cpu_and_memory_chart(
             (_BENCH_DIRECTORY / "README.md").read_text(encoding="utf-8")
         ),
-        _EVICTION_PAGE_PATH.with_suffix(".svg"): misses_chart(
+        _EVICTION_PAGE_PATH.with_suffix(".svg"): miss_ratio_chart(
             _EVICTION_PAGE_PATH.read_text(encoding="utf-8")
         ),
     }
-    sys.exit(max(write_or_check(*each, sys.argv[1:], __spec__.name) for each in pictures.items()))
+    sys.exit(
+        max(write_or_check(*each, sys.argv[1:], __spec__.name) for each in svg_by_path.items())
+    )

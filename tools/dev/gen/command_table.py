@@ -30,19 +30,19 @@ def _is_newer_than_reference(command: Command) -> bool:
     return _parse_version(command.spec.since)[:2] > _REFERENCE_REDIS_VERSION
 
 
-def _names(command: Command) -> Iterator[tuple[str, bool]]:
+def _names_with_newer_flag(command: Command) -> Iterator[tuple[str, bool]]:
     """Yield the name of a command or of each subcommand, and whether it is newer than 7.0."""
     if not command.subcommands:
         yield command.full_name.upper().replace("|", " "), _is_newer_than_reference(command)
         return
     for child in command.subcommands.values():
         if child.full_name.rpartition("|")[2] != "help":
-            yield from _names(child)
+            yield from _names_with_newer_flag(child)
 
 
 def _table_entry(command: Command) -> tuple[str, list[str]]:
     """Return a command's table entry, and the names that are newer than Redis 7.0."""
-    names = list(_names(command))
+    names = list(_names_with_newer_flag(command))
     newer = [name for name, is_newer in names if is_newer]
     parent = command.full_name.upper()
     children = [name.removeprefix(parent).strip() for name, is_newer in names if not is_newer]
@@ -51,7 +51,7 @@ def _table_entry(command: Command) -> tuple[str, list[str]]:
     return (f"{parent} ({', '.join(sorted(children))})" if children else ""), newer
 
 
-def table() -> str:
+def markdown_table() -> str:
     groups: dict[str, tuple[list[str], list[str]]] = {}
     load_families()
     for command in build_commands().values():
@@ -73,7 +73,7 @@ def table() -> str:
 
 def updated_readme(readme: str) -> str:
     """Return the page with an updated table."""
-    return replace_between_markers(readme, BEGIN_MARKER, END_MARKER, table())
+    return replace_between_markers(readme, BEGIN_MARKER, END_MARKER, markdown_table())
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ from . import write_or_check
 
 EXAMPLE_PATH: Final = REPOSITORY_ROOT / "cluster.conf.example"
 
-_WIDTH: Final = 98
+_LINE_WIDTH: Final = 98
 _HEADER_TEXT: Final = """\
 Example configuration for a Clustrio node.
 
@@ -49,7 +49,7 @@ _UNCOMMENTED_DIRECTIVES: Final = (
     "cluster-node-timeout 5000",
     "appendonly yes",
 )
-_OTHER_LINES: Final = """\
+_FILE_ONLY_DIRECTIVES_TEXT: Final = """\
 These lines are valid in this file, but not in CONFIG SET:
 
 include /path/to/other.conf
@@ -62,13 +62,13 @@ extension -json        # disable a built-in module"""
 
 def example_text() -> str:
     directives = [each for each in AllDirectives.directives() if each.is_documented]
-    blocks = [_comment(_HEADER_TEXT), "\n".join(_UNCOMMENTED_DIRECTIVES)]
+    blocks = [_format_as_comment(_HEADER_TEXT), "\n".join(_UNCOMMENTED_DIRECTIVES)]
     supported = [each for each in directives if each.is_supported]
     for section, members in groupby(supported, key=lambda each: each.section):
-        blocks.append(_title(section))
+        blocks.append(_format_section_title(section))
         blocks += [_format_directive(each) for each in members]
-    blocks += [_title("Other lines"), _comment(_OTHER_LINES)]
-    blocks.append(_title("Accepted but ignored"))
+    blocks += [_format_section_title("Other lines"), _format_as_comment(_FILE_ONLY_DIRECTIVES_TEXT)]
+    blocks.append(_format_section_title("Accepted but ignored"))
     blocks.append(
         "\n".join(
             line
@@ -80,16 +80,16 @@ def example_text() -> str:
     return "\n\n".join(blocks) + "\n"
 
 
-def _title(text: str) -> str:
-    return f"# {f' {text} '.center(_WIDTH - 2, '-')}"
+def _format_section_title(text: str) -> str:
+    return f"# {f' {text} '.center(_LINE_WIDTH - 2, '-')}"
 
 
-def _comment(text: str) -> str:
+def _format_as_comment(text: str) -> str:
     return "\n".join(f"# {line}".rstrip() for line in text.split("\n"))
 
 
 def _format_directive(directive: AnyDirective) -> str:
-    metadata = [directive.kind.hint]
+    metadata = [directive.value_kind.allowed_values_hint]
     if directive.has_trait(Trait.IMMUTABLE):
         metadata.append("immutable")
     if directive.has_trait(Trait.PROTECTED):
@@ -99,16 +99,20 @@ def _format_directive(directive: AnyDirective) -> str:
     remark = "; ".join(item for item in metadata if item)
     description = f"{directive.doc} ({remark})" if remark else directive.doc
     comment = textwrap.fill(
-        description, _WIDTH, initial_indent="# ", subsequent_indent="# ", break_on_hyphens=False
+        description,
+        _LINE_WIDTH,
+        initial_indent="# ",
+        subsequent_indent="# ",
+        break_on_hyphens=False,
     )
     return "\n".join([comment, *_default_value_lines(directive)])
 
 
 def _default_value_lines(directive: AnyDirective) -> Iterator[str]:
     """Yield the commented-out lines that show the default value."""
-    kind = directive.kind
+    kind = directive.value_kind
     found = [line.arguments for line in kind.rewrite_lines(directive.default, directive.default)]
-    for arguments in found or [kind.text(directive.default) or kind.unset_arguments]:
+    for arguments in found or [kind.format_for_get(directive.default) or kind.unset_value_text]:
         yield f"#{directive.name} {arguments}"
 
 

@@ -12,17 +12,17 @@ from collections import defaultdict
 from typing import Final
 
 from .. import REPOSITORY_ROOT
-from ..conformance import left_out
+from ..conformance import exclusions
 from . import replace_between_markers, write_or_check
 
 PAGE_PATH: Final = REPOSITORY_ROOT / "docs" / "pages" / "reference" / "differences.md"
 _BEGIN_MARKER: Final = "<!-- differences: computed by tools/dev/gen/differences.py -->"
 _END_MARKER: Final = "<!-- end of differences -->"
 #: Matches labels such as "known gap: ", which are meant for contributors.
-_LABEL: Final = re.compile(r"^known \w+: ")
+_KNOWN_GAP_PREFIX_PATTERN: Final = re.compile(r"^known \w+: ")
 
 
-def sections(exclusions: str) -> str:
+def format_topic_sections(exclusions: str) -> str:
     """Return one section for each topic in the text of `left_out.toml`."""
     topics = defaultdict[str, list[str]](list)
     for entry in tomllib.loads(exclusions)["left_out"]:
@@ -33,14 +33,14 @@ def sections(exclusions: str) -> str:
 
 
 def _format_list_item(reason: str) -> str:
-    text = _LABEL.sub("", reason)
+    text = _KNOWN_GAP_PREFIX_PATTERN.sub("", reason)
     sentence = f"* {text[0].upper()}{text[1:]}."
     return textwrap.fill(sentence, 100, subsequent_indent="  ", break_on_hyphens=False)
 
 
 def updated_page() -> str:
     """Return the page with an updated list."""
-    listed = sections(left_out.EXCLUSIONS_PATH.read_text(encoding="utf-8"))
+    listed = format_topic_sections(exclusions.EXCLUSIONS_PATH.read_text(encoding="utf-8"))
     return replace_between_markers(
         PAGE_PATH.read_text(encoding="utf-8"), _BEGIN_MARKER, _END_MARKER, listed
     )

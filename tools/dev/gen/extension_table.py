@@ -20,7 +20,7 @@ from . import write_or_check
 TABLE_PATH = REPOSITORY_ROOT / "node" / "extensions" / COMMAND_TABLE_FILE
 
 
-def _lines() -> Iterator[str]:
+def _table_lines() -> Iterator[str]:
     """Yield a line for each module and its types, followed by a line for each command."""
     load_families()
     for module in sorted(iter_modules(modules.__path__), key=lambda each: each.name):
@@ -35,9 +35,9 @@ def _lines() -> Iterator[str]:
         yield "\t".join([module.name, *sorted(types)])
         for command, (declaration, _) in LOADED_EXTENSION_COMMANDS.items():
             if command not in known:
-                yield "\t" + "\t".join(declaration.row())
+                yield "\t" + "\t".join(declaration.tsv_row())
 
 
 if __name__ == "__main__":
-    text = "".join(f"{line}\n" for line in _lines())
-    sys.exit(write_or_check(TABLE_PATH, text, sys.argv[1:], __spec__.name))
+    table_text = "".join(f"{line}\n" for line in _table_lines())
+    sys.exit(write_or_check(TABLE_PATH, table_text, sys.argv[1:], __spec__.name))

@@ -17,7 +17,7 @@ from typing import Final
 
 from ....node.version import __version__
 from .. import REPOSITORY_ROOT
-from .building import run
+from .building import run_command
 from .wheels import build_sdist, build_wheels
 
 PYTHON_VERSIONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
@@ -40,14 +40,14 @@ def write_checksums(directory: Path) -> None:
     (directory / "SHA256SUMS").write_text("".join(lines), encoding="utf-8")
 
 
-def interpreters(directory: Path) -> Iterator[Path]:
+def python_interpreters(directory: Path) -> Iterator[Path]:
     """Yield an interpreter for each supported Python version, from conda-forge or PATH."""
     installer = shutil.which("micromamba")
     for version in PYTHON_VERSIONS:
         if installer:
             target = directory / version
             command = [installer, "create", "--yes", "--quiet", "--channel", "conda-forge"]
-            run([*command, "--prefix", target, f"python={version}"], directory)
+            run_command([*command, "--prefix", target, f"python={version}"], directory)
             yield target / "bin" / "python"
         elif found := shutil.which(f"python{version}"):
             yield Path(found)
@@ -72,7 +72,7 @@ def main() -> int:
             f"{path.stat().st_size / 1e6:5.1f} MB  {path.relative_to(REPOSITORY_ROOT)}", flush=True
         )
     write_checksums(_DIST_DIRECTORY)
-    for python in interpreters(_WORK_DIRECTORY):
+    for python in python_interpreters(_WORK_DIRECTORY):
         subprocess.run([python, _SMOKE_TEST_SCRIPT, _DIST_DIRECTORY], check=True)
     (fallback,) = _DIST_DIRECTORY.glob("*-none-any.whl")
     subprocess.run([sys.executable, _SMOKE_TEST_SCRIPT, fallback], check=True)

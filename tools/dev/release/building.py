@@ -11,7 +11,7 @@ from typing import Final
 ZIG_COMMAND: Final = (sys.executable, "-m", "ziglang")
 
 
-def run(command: Sequence[str | Path], directory: Path, **variables: str) -> str:
+def run_command(command: Sequence[str | Path], directory: Path, **variables: str) -> str:
     """Run a command and return its output. Raise SystemExit with the output if it fails."""
     done = subprocess.run(
         command,
@@ -30,5 +30,5 @@ def run(command: Sequence[str | Path], directory: Path, **variables: str) -> str
 def bdist_wheel(tree: Path, directory: Path, platform: str, **variables: str) -> Path:
     """Build the wheel with a platform tag from a source tree, and return it."""
     command = [sys.executable, "setup.py", "--quiet", "bdist_wheel"]
-    run([*command, "--plat-name", platform, "--dist-dir", directory], tree, **variables)
+    run_command([*command, "--plat-name", platform, "--dist-dir", directory], tree, **variables)
     return max(directory.glob(f"clustrio-*-{platform}.whl"), key=os.path.getmtime)

@@ -66,21 +66,21 @@ def page_text() -> str:
     shared: dict[str, list[str]] = {}
     lines = _PAGE_HEADER.strip().splitlines()
     for path, summary, parser in all_parsers():
-        lines += _section(path, summary, parser, shared)
+        lines += _subcommand_section_lines(path, summary, parser, shared)
     lines.append(".SH OPTIONS OF SEVERAL SUBCOMMANDS")
     for title, entries in shared.items():
         lines += [f".SS {_escape_troff(title)}", *entries]
     return "\n".join([*lines, *_PAGE_FOOTER.strip().splitlines()]) + "\n"
 
 
-def _section(
+def _subcommand_section_lines(
     path: str, summary: str, parser: argparse.ArgumentParser, shared: dict[str, list[str]]
 ) -> Iterator[str]:
     formatter = HelpFormatter(parser.prog, width=_UNWRAPPED_WIDTH)
     yield f".SS {_escape_troff(path)}"
     yield f".B {_escape_troff(formatter.usage_line(parser))}"
     yield ".PP"
-    yield from _paragraphs(parser.description or f"{summary[:1].upper()}{summary[1:]}.")
+    yield from _help_text_to_troff(parser.description or f"{summary[:1].upper()}{summary[1:]}.")
     shared_group_titles = []
     for group in parser._action_groups:
         entries = list(_option_entries(formatter, group._group_actions))
@@ -95,7 +95,7 @@ def _section(
         yield _escape_troff(f"It also has the options for: {', '.join(shared_group_titles)}.")
     if parser.epilog:
         yield ".PP"
-        yield from _paragraphs(parser.epilog)
+        yield from _help_text_to_troff(parser.epilog)
 
 
 def _option_entries(formatter: HelpFormatter, actions: Iterable[argparse.Action]) -> Iterator[str]:
@@ -106,7 +106,7 @@ def _option_entries(formatter: HelpFormatter, actions: Iterable[argparse.Action]
             yield from (".TP", f".B {_escape_troff(names)}", _escape_troff(text) or r"\&")
 
 
-def _paragraphs(text: str) -> Iterator[str]:
+def _help_text_to_troff(text: str) -> Iterator[str]:
     """Convert a help text; indented paragraphs are kept as they are."""
     for number, paragraph in enumerate(text.strip().split("\n\n")):
         if number:

@@ -18,7 +18,7 @@ from typing import Final
 from ...common.archives import extract_tar
 from .. import REPOSITORY_ROOT
 from . import windows
-from .building import ZIG_COMMAND, bdist_wheel, run
+from .building import ZIG_COMMAND, bdist_wheel, run_command
 from .man_page import write_man_page
 
 #: Maps wheel platform tags to Zig targets, using the oldest versions that Python 3.11 supports.
@@ -37,11 +37,11 @@ _PURE_PYTHON_PLATFORM: Final = "any"
 def build_sdist(directory: Path, work: Path) -> Path:
     """Build the source distribution from the last commit, and include the man page."""
     tree, packed = work / "tree", work / "tree.tar"
-    run(["git", "archive", "--output", packed, "HEAD"], REPOSITORY_ROOT)
+    run_command(["git", "archive", "--output", packed, "HEAD"], REPOSITORY_ROOT)
     extract_tar(packed, tree)
     write_man_page(tree)
     build = "import sys; from setuptools import build_meta; build_meta.build_sdist(sys.argv[1])"
-    run([sys.executable, "-c", build, directory], tree)
+    run_command([sys.executable, "-c", build, directory], tree)
     (path,) = directory.glob("*.tar.gz")
     return path
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from .. import REPOSITORY_ROOT
-from .building import ZIG_COMMAND, bdist_wheel, run
+from .building import ZIG_COMMAND, bdist_wheel, run_command
 
 PLATFORM: Final = "win_amd64"
 _ZIG_TARGET: Final = "x86_64-windows-gnu"
@@ -26,7 +26,7 @@ _COMPILED_CORE_PATH: Final = "node/core/compiled.pyd"
 #: The directory is always the same, so that Zig's cache can skip compiling an unchanged core.
 _WORK_DIRECTORY: Final = REPOSITORY_ROOT / "build" / "windows"
 #: The settings that the headers of the limited API need on 64-bit Windows.
-_PYCONFIG: Final = """
+_PYCONFIG_HEADER_TEXT: Final = """
 #pragma once
 #define MS_WINDOWS
 #define MS_WIN32
@@ -58,7 +58,7 @@ def build_wheel_from_tree(tree: Path, directory: Path, level: int) -> Path:
     """Build the wheel from a disposable source tree at an optimization level, and return it."""
     headers = tree / "build" / "python"
     shutil.copytree(sysconfig.get_path("include"), headers)
-    (headers / "pyconfig.h").write_text(_PYCONFIG, encoding="utf-8")
+    (headers / "pyconfig.h").write_text(_PYCONFIG_HEADER_TEXT, encoding="utf-8")
     library = _create_import_library(headers)
     compiler = shlex.join(_COMPILER)
     wheel = bdist_wheel(
@@ -73,11 +73,11 @@ def build_wheel_from_tree(tree: Path, directory: Path, level: int) -> Path:
         CLUSTRIO_OPTIMIZATION=f"-O{level} -g0",
         CLUSTRIO_PURE="0",
     )
-    _check_truncations(tree, headers)
+    _check_long_truncations(tree, headers)
     return wheel
 
 
-def _check_truncations(tree: Path, headers: Path) -> None:
+def _check_long_truncations(tree: Path, headers: Path) -> None:
     """Raise SystemExit if the core assigns a value to a `long` that may not fit.
 
     Cython infers that type for variables and temporaries from literals, and it has only 32 bits on
@@ -85,10 +85,10 @@ def _check_truncations(tree: Path, headers: Path) -> None:
     """
     expanded = headers / "compiled.i"
     options = ["-DPy_LIMITED_API=0x030b0000", "-DCYTHON_LIMITED_API=1", f"-I{headers}"]
-    run([*_COMPILER, *options, "-E", "node/core/compiled.c", "-o", expanded], tree)
+    run_command([*_COMPILER, *options, "-E", "node/core/compiled.c", "-o", expanded], tree)
     # `zig cc` fails unless it produces a file, so call its Clang directly.
     check = [*ZIG_COMMAND, "clang", "-target", _ZIG_TARGET, "-fsyntax-only", *_WARNING_FLAGS]
-    if found := _TRUNCATION_WARNING_PATTERN.findall(run([*check, expanded], tree)):
+    if found := _TRUNCATION_WARNING_PATTERN.findall(run_command([*check, expanded], tree)):
         raise SystemExit(
             "\n".join([*found, "use a 64-bit type, or an unsigned literal such as 1u"])
         )
@@ -103,15 +103,17 @@ def _create_import_library(headers: Path) -> Path:
     names = sorted({name for text in texts for name in re.findall(r"\b_?Py\w+", text)})
     definition, library = headers / "python3.def", headers / "python3.lib"
     definition.write_text("\n".join(["LIBRARY python3.dll", "EXPORTS", *names]), encoding="utf-8")
-    run([*ZIG_COMMAND, "dlltool", "-m", "i386:x86-64", "-d", definition, "-l", library], headers)
+    run_command(
+        [*ZIG_COMMAND, "dlltool", "-m", "i386:x86-64", "-d", definition, "-l", library], headers
+    )
     return library
 
 
-def build(directory: Path, level: int) -> Path:
+def build_wheel_from_checkout(directory: Path, level: int) -> Path:
     """Build the wheel from the working tree at an optimization level, and return it."""
     shutil.rmtree(_WORK_DIRECTORY, ignore_errors=True)
     git = ["git", "-c", "safe.directory=*", "ls-files", "--cached", "--others"]
-    names = run([*git, "--exclude-standard"], REPOSITORY_ROOT).splitlines()
+    names = run_command([*git, "--exclude-standard"], REPOSITORY_ROOT).splitlines()
     # Cython doesn't translate the core again if these files are current.
     for name in (*names, "node/core/commands.pxi", "node/core/compiled.c"):
         if (REPOSITORY_ROOT / name).is_file():
@@ -129,7 +131,7 @@ def main() -> int:
         "--inplace", action="store_true", help=f"also write the core to {_COMPILED_CORE_PATH}"
     )
     options = parser.parse_args()
-    wheel = build(options.directory, options.level)
+    wheel = build_wheel_from_checkout(options.directory, options.level)
     if options.inplace:
         with zipfile.ZipFile(wheel) as packed:
             (REPOSITORY_ROOT / _COMPILED_CORE_PATH).write_bytes(

@@ -14,38 +14,39 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from .. import REPOSITORY_ROOT
-from ..release.building import run
-from ..release.windows import build
+from ..release.building import run_command
+from ..release.windows import build_wheel_from_checkout
 from .interpreter import install_python
 from .results import Results, known_wine_failures
 from .wine import Wine, running_wine, windows_path
 
-_STARTED_S: Final = time.monotonic()
-_PYTEST: Final = ("-m", "pytest")
-_SMOKE_TEST: Final = "tests/test_smoke.py"
+_STARTED_AT_S: Final = time.monotonic()
+_PYTEST_ARGS: Final = ("-m", "pytest")
+_SMOKE_TEST_PATH: Final = "tests/test_smoke.py"
 
 
 def _print_step(step: str) -> None:
-    print(f"-- {step} (after {time.monotonic() - _STARTED_S:.0f} s)", flush=True)
+    print(f"-- {step} (after {time.monotonic() - _STARTED_AT_S:.0f} s)", flush=True)
 
 
-def _install(wine: Wine, home: Path, wheel: Path, environment: Path) -> None:
+def _install_wheel(wine: Wine, home: Path, wheel: Path, environment: Path) -> None:
     """Install the wheel as a user would, with pip into a virtual environment."""
     create = ["-m", "venv", "--without-pip", "--system-site-packages", windows_path(environment)]
-    run(wine.command(home / "python.exe", *create), environment.parent)
+    run_command(wine.command(home / "python.exe", *create), environment.parent)
     # Without an index, this fails if the locked packages don't satisfy the requirements.
     install = ["-m", "pip", "install", "--no-index", "--no-compile", windows_path(wheel)]
-    run(wine.command(environment / "Scripts/python.exe", *install), environment)
+    run_command(wine.command(environment / "Scripts/python.exe", *install), environment)
 
 
 def _run_examples(wine: Wine, environment: Path) -> bool:
     """Run the README's examples. They need a POSIX shell, which calls the Windows programs."""
     for name in ("python", "clustrio"):
-        wine.write_script(environment / "bin" / name, environment / f"Scripts/{name}.exe")
+        wine.write_wrapper_script(environment / "bin" / name, environment / f"Scripts/{name}.exe")
     tests = ["tests/test_readmes.py", "-k", "code_block_runs or pytest_examples"]
     variables = os.environ | {"CLUSTRIO_README_PROGRAMS": str(environment / "bin")}
     return (
-        subprocess.call([sys.executable, *_PYTEST, *tests], cwd=REPOSITORY_ROOT, env=variables) == 0
+        subprocess.call([sys.executable, *_PYTEST_ARGS, *tests], cwd=REPOSITORY_ROOT, env=variables)
+        == 0
     )
 
 
@@ -63,16 +64,25 @@ def _run_tests(wine: Wine, environment: Path, arguments: Sequence[str]) -> Resul
     package, report = environment / "Lib/site-packages/clustrio", environment / "report.xml"
     _copy_tests_into_package(package)
     reporting = [f"--junit-xml={windows_path(report)}", "--override-ini=junit_family=xunit1"]
-    command = wine.command(environment / "Scripts/python.exe", *_PYTEST, *reporting, *arguments)
+    command = wine.command(
+        environment / "Scripts/python.exe", *_PYTEST_ARGS, *reporting, *arguments
+    )
     code = subprocess.call(command, cwd=package)
     if code not in (0, 1) or not report.exists():
         raise SystemExit(f"pytest didn't finish: its exit code is {code}")
-    return Results.parse(report.read_text(encoding="utf-8"), known_wine_failures())
+    return Results.from_junit_report(report.read_text(encoding="utf-8"), known_wine_failures())
 
 
 def _count_posix_tests(arguments: Sequence[str]) -> int:
     """Count the quick `posix` tests. Windows can't, because it doesn't import their modules."""
-    listing = [sys.executable, *_PYTEST, "--collect-only", *arguments, "-m", "posix and not slow"]
+    listing = [
+        sys.executable,
+        *_PYTEST_ARGS,
+        "--collect-only",
+        *arguments,
+        "-m",
+        "posix and not slow",
+    ]
     done = subprocess.run(
         listing, cwd=REPOSITORY_ROOT, stdout=subprocess.PIPE, text=True, check=False
     )
@@ -81,7 +91,7 @@ def _count_posix_tests(arguments: Sequence[str]) -> int:
 
 def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog=f"python -m {__package__}", description=__doc__)
-    parser.add_argument("--smoke", action="store_true", help=f"only run {_SMOKE_TEST}")
+    parser.add_argument("--smoke", action="store_true", help=f"only run {_SMOKE_TEST_PATH}")
     parser.add_argument("--no-examples", action="store_true", help="don't run the examples")
     parser.add_argument("--wheel", type=Path, help="test this wheel instead of building one")
     parser.add_argument("--level", type=int, default=2, help="the core's optimization level")
@@ -94,7 +104,7 @@ def _run_and_summarize(options: argparse.Namespace, wine: Wine, environment: Pat
     summary, examples_pass = [], True
     if options.smoke:
         _print_step("running the smoke test")
-        arguments = [_SMOKE_TEST, "--durations=0", "--durations-min=1"]
+        arguments = [_SMOKE_TEST_PATH, "--durations=0", "--durations-min=1"]
     else:
         if not options.no_examples:
             _print_step("running the README's examples")
@@ -103,7 +113,7 @@ def _run_and_summarize(options: argparse.Namespace, wine: Wine, environment: Pat
         _print_step("running the quick tests")
         arguments = ["-m", "not slow", "-n", str(os.cpu_count()), "--dist", "worksteal"]
     results = _run_tests(wine, environment, [*arguments, *options.pytest])
-    summary += results.lines()
+    summary += results.summary_lines()
     if not options.smoke:
         summary.append(f"{_count_posix_tests(options.pytest):6} are marked posix, and didn't run")
     _print_step("results under Wine")
@@ -119,14 +129,18 @@ def main() -> int:
     with TemporaryDirectory(prefix="clustrio-wine-") as name, ThreadPoolExecutor() as pool:
         work, environment = Path(name), Path(name, "venv")
         _print_step("setting up Python for Windows and the wheel")
-        building = None if options.wheel else pool.submit(build, work / "dist", options.level)
+        building = (
+            None
+            if options.wheel
+            else pool.submit(build_wheel_from_checkout, work / "dist", options.level)
+        )
         home = install_python()
         # Start Wine after the build, or its server might exit for lack of programs.
         wheel = building.result() if building else options.wheel.resolve()
         _print_step("setting up Wine")
         with running_wine(work, [environment / "Scripts", home, home / "Library/bin"]) as wine:
             _print_step(f"installing {wheel.name}")
-            _install(wine, home, wheel, environment)
+            _install_wheel(wine, home, wheel, environment)
             return 0 if _run_and_summarize(options, wine, environment) else 1
 
 

@@ -12,16 +12,16 @@ from typing import Final
 from packaging.markers import Marker
 
 from .. import REPOSITORY_ROOT
-from ..release.building import ZIG_COMMAND, run
+from ..release.building import ZIG_COMMAND, run_command
 
 PYTHON_VERSION: Final = "3.13"
 #: Exact versions, because a new release may call a function that Wine lacks.
 _CONDA_PACKAGES: Final = (f"python=={PYTHON_VERSION}.15", "pip==26.2.1", "ucrt==10.0.26100.0")
-_INSTALLER: Final = "micromamba"
+_CONDA_PROGRAM: Final = "micromamba"
 _SITECUSTOMIZE_SOURCE: Final = Path(__file__).with_name("bridges.py")
 _BCRYPT_SHIM_SOURCE: Final = Path(__file__).with_name("bcryptprimitives.c")
 #: pip evaluates markers for the machine that it runs on, even with --platform.
-_WINDOWS_MARKER_ENVIRONMENT: Final = {
+_WINDOWS_PIP_MARKER_VALUES: Final = {
     "implementation_name": "cpython",
     "os_name": "nt",
     "platform_machine": "AMD64",
@@ -41,7 +41,7 @@ def requirements_for_windows(lock: str) -> Iterator[str]:
         requirement, option, hashes = line.partition("--hash")
         pin, _, marker = requirement.partition(";")
         is_included = hashes and not pin.startswith(_EXCLUDED_PACKAGES)
-        if is_included and (not marker or Marker(marker).evaluate(_WINDOWS_MARKER_ENVIRONMENT)):
+        if is_included and (not marker or Marker(marker).evaluate(_WINDOWS_PIP_MARKER_VALUES)):
             yield f"{pin.strip()} {option}{hashes}"
 
 
@@ -59,9 +59,9 @@ def install_python() -> Path:
     home = cache / f"python-{PYTHON_VERSION}-{digest}"
     if home.exists():
         return home
-    if shutil.which(_INSTALLER) is None:
+    if shutil.which(_CONDA_PROGRAM) is None:
         raise SystemExit(
-            f"{_INSTALLER} isn't on PATH, and is needed to get Python for Windows from "
+            f"{_CONDA_PROGRAM} isn't on PATH, and is needed to get Python for Windows from "
             "conda-forge: see https://mamba.readthedocs.io"
         )
     print(f"installing Python {PYTHON_VERSION} for Windows into {home}", flush=True)
@@ -69,9 +69,9 @@ def install_python() -> Path:
     with TemporaryDirectory(dir=cache) as name:
         work = Path(name)
         new, packages = work / "python", work / "python/Lib/site-packages"
-        create = [_INSTALLER, "create", "--yes", "--quiet", "--channel", "conda-forge"]
+        create = [_CONDA_PROGRAM, "create", "--yes", "--quiet", "--channel", "conda-forge"]
         create_args = ["--platform", "win-64", "--prefix", str(new), *_CONDA_PACKAGES]
-        run([*create, *create_args], work, CONDA_OVERRIDE_WIN="10")
+        run_command([*create, *create_args], work, CONDA_OVERRIDE_WIN="10")
         (work / "requirements.txt").write_text(requirements)
         pip = [sys.executable, "-m", "pip", "install", "--no-compile", "--no-deps", "--upgrade"]
         target = [
@@ -82,7 +82,7 @@ def install_python() -> Path:
             "--target",
             str(packages),
         ]
-        run([*pip, *target, "--require-hashes", "--requirement", "requirements.txt"], work)
+        run_command([*pip, *target, "--require-hashes", "--requirement", "requirements.txt"], work)
         shutil.copyfile(_SITECUSTOMIZE_SOURCE, packages / "sitecustomize.py")
         _patch_trio_for_wine(packages / "trio/_core/_io_windows.py")
         compiler = [
@@ -94,7 +94,7 @@ def install_python() -> Path:
             "-nostdlib",
             "-O1",
         ]
-        run(
+        run_command(
             [
                 *compiler,
                 "-s",

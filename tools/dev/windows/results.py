@@ -30,7 +30,7 @@ class Results:
     wine_failures: Counter[str]
 
     @classmethod
-    def parse(cls, report: str, faults: Mapping[str, str]) -> Self:
+    def from_junit_report(cls, report: str, faults: Mapping[str, str]) -> Self:
         """Parse a report in pytest's `xunit1` format."""
         seen, skipped, failed = set(), set(), set()
         for case in ElementTree.fromstring(report).iter("testcase"):
@@ -49,7 +49,7 @@ class Results:
             wine_failures=Counter(filter(None, reasons.values())),
         )
 
-    def lines(self) -> Iterator[str]:
+    def summary_lines(self) -> Iterator[str]:
         """Yield a summary."""
         yield f"{self.passed:6} passed"
         yield f"{self.skipped:6} skipped"

@@ -12,7 +12,7 @@ from typing import Final
 
 from attrs import frozen
 
-from ..release.building import run
+from ..release.building import run_command
 
 #: Debian's own `wine` script asks for 32-bit support, so prefer the programs behind it.
 _DEBIAN_WINE_DIRECTORY: Final = "/usr/lib/wine"
@@ -23,7 +23,7 @@ _DISABLED_DLL_OVERRIDES: Final = "mscoree,mshtml,winedbg.exe,winemenubuilder.exe
 #: Use Microsoft's C library, which comes with Python. Wine's lacks functions that NumPy needs.
 _NATIVE_DLL_OVERRIDES: Final = "ucrtbase=n,b"
 #: How long Wine's server outlives its last program. It only matters if this process is killed.
-_LINGER_S: Final = 120
+_WINESERVER_LINGER_S: Final = 120
 #: The variables that are passed on. Others, such as XDG_CACHE_HOME, refer to Linux programs.
 _INHERITED_VARIABLES: Final = ("CLUSTRIO_PURE", "COLUMNS", "LD_LIBRARY_PATH", "PATH")
 
@@ -43,8 +43,8 @@ def _find_or_install_wine() -> tuple[str, str]:
     if _find_program("wine64", "wine") is None and shutil.which("apt-get") and os.geteuid() == 0:
         print(f"installing {' '.join(_APT_PACKAGES)}", flush=True)
         install = ["apt-get", "install", "--yes", "--no-install-recommends", *_APT_PACKAGES]
-        run(["apt-get", "update"], Path.cwd())
-        run(install, Path.cwd(), DEBIAN_FRONTEND="noninteractive")
+        run_command(["apt-get", "update"], Path.cwd())
+        run_command(install, Path.cwd(), DEBIAN_FRONTEND="noninteractive")
     loader, server = _find_program("wine64", "wine"), _find_program("wineserver64", "wineserver")
     if loader is None or server is None:
         hint = f"apt-get install --no-install-recommends {' '.join(_APT_PACKAGES)}"
@@ -56,20 +56,20 @@ def _find_or_install_wine() -> tuple[str, str]:
 class Wine:
     """Builds the commands that run Windows programs."""
 
-    loader: str
-    variables: dict[str, str]
+    loader_path: str
+    environment_variables: dict[str, str]
 
     @property
     def env_args(self) -> list[str]:
         """The environment, as arguments for `env`."""
-        return [f"{name}={value}" for name, value in self.variables.items()]
+        return [f"{name}={value}" for name, value in self.environment_variables.items()]
 
     def command(self, *args: str | Path) -> list[str]:
         """Return the Linux command that runs a Windows command."""
-        launch = [sys.executable, "-I", str(_LAUNCHER_PATH), self.loader]
+        launch = [sys.executable, "-I", str(_LAUNCHER_PATH), self.loader_path]
         return ["env", "-i", *self.env_args, *launch, *map(str, args)]
 
-    def write_script(self, path: Path, program: Path) -> None:
+    def write_wrapper_script(self, path: Path, program: Path) -> None:
         """Write a shell script that runs a Windows program with the script's arguments."""
         path.parent.mkdir(exist_ok=True)
         path.write_text(f'#!/bin/sh\nexec {shlex.join(self.command(program))} "$@"\n')
@@ -98,9 +98,9 @@ def running_wine(directory: Path, search: Sequence[Path]) -> Iterator[Wine]:
         subprocess.run([server, option], env=variables, stdout=devnull, stderr=devnull, check=False)
 
     try:
-        control(f"--persistent={_LINGER_S}")
-        run(wine.command("wineboot", "--init"), directory)
-        run(wine.command("winecfg", "-v", "win10"), directory)
+        control(f"--persistent={_WINESERVER_LINGER_S}")
+        run_command(wine.command("wineboot", "--init"), directory)
+        run_command(wine.command("winecfg", "-v", "win10"), directory)
         yield wine
     finally:
         # This only affects the programs in our own prefix.

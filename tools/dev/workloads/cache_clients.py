@@ -62,7 +62,10 @@ def _run_clients(name: str, url: str, key: str, clients: int, *, hangs: bool) ->
         print("ready", flush=True)
         await ask_all(key, partial(anyio.to_thread.run_sync, sys.stdin.readline))
 
-    anyio.run(partial(library.use, url, load, 3600, run), backend=library.backend)
+    anyio.run(
+        partial(library.run_with_cached_function, url, load, 3600, run),
+        backend=library.anyio_backend,
+    )
     print(json.dumps([waits, loads]), flush=True)
 
 

@@ -31,17 +31,19 @@ class Library:
     """A caching library and the server that it runs against."""
 
     name: str
-    server: tuple[str, ...]
+    server_command: tuple[str, ...]
     #: The package that must be installed.
     package: str
-    backend: str
+    anyio_backend: str
     #: Builds a cached function from a loader and a TTL, and passes it to a callback.
-    use: Callable[[str, AsyncGetter, int, BenchmarkCallback], Awaitable[None]]
+    run_with_cached_function: Callable[[str, AsyncGetter, int, BenchmarkCallback], Awaitable[None]]
     #: Opens a lock factory. None if the library has no public lock API.
     open_lock_factory: Callable[[str], AbstractAsyncContextManager[LockFactory]] | None
 
 
-async def _use_clustrio(url: str, load: AsyncGetter, ttl_s: int, run: BenchmarkCallback) -> None:
+async def _run_with_clustrio(
+    url: str, load: AsyncGetter, ttl_s: int, run: BenchmarkCallback
+) -> None:
     async with Cache(url, timeout="1m") as cache:
 
         @cache.of("bench:{key}", ttl=ttl_s, stale="1h")
@@ -51,7 +53,9 @@ async def _use_clustrio(url: str, load: AsyncGetter, ttl_s: int, run: BenchmarkC
         await run(value)
 
 
-async def _use_cashews(url: str, load: AsyncGetter, ttl_s: int, run: BenchmarkCallback) -> None:
+async def _run_with_cashews(
+    url: str, load: AsyncGetter, ttl_s: int, run: BenchmarkCallback
+) -> None:
     cache: Any = import_module("cashews").Cache()
     cache.setup(url)
     bridged = cache.failover(ttl="1h", key="bridge:{key}")
@@ -59,7 +63,9 @@ async def _use_cashews(url: str, load: AsyncGetter, ttl_s: int, run: BenchmarkCa
     await cache.close()
 
 
-async def _use_dogpile(url: str, load: AsyncGetter, ttl_s: int, run: BenchmarkCallback) -> None:
+async def _run_with_dogpile(
+    url: str, load: AsyncGetter, ttl_s: int, run: BenchmarkCallback
+) -> None:
     from redis import BlockingConnectionPool
 
     def refresh(region: Any, key: str, create: Callable[[], str], mutex: Any) -> None:
@@ -96,7 +102,9 @@ async def _use_dogpile(url: str, load: AsyncGetter, ttl_s: int, run: BenchmarkCa
         await run(value)
 
 
-async def _use_redis_py(url: str, load: AsyncGetter, ttl_s: int, run: BenchmarkCallback) -> None:
+async def _run_with_redis_py(
+    url: str, load: AsyncGetter, ttl_s: int, run: BenchmarkCallback
+) -> None:
     from redis.asyncio import BlockingConnectionPool, Redis
 
     # The default pool opens a connection per client, and many of those time out.
@@ -139,13 +147,20 @@ async def _redis_py_locks(url: str) -> AsyncIterator[LockFactory]:
 
 
 LIBRARIES: Final = (
-    Library("Clustrio", CLUSTRIO, "anyio", "trio", _use_clustrio, _clustrio_locks),
+    Library("Clustrio", CLUSTRIO, "anyio", "trio", _run_with_clustrio, _clustrio_locks),
     Library(
-        "Clustrio's library on redis-server", REDIS, "anyio", "trio", _use_clustrio, _clustrio_locks
+        "Clustrio's library on redis-server",
+        REDIS,
+        "anyio",
+        "trio",
+        _run_with_clustrio,
+        _clustrio_locks,
     ),
-    Library("cashews with a lock", REDIS, "cashews", "asyncio", _use_cashews, _cashews_locks),
-    Library("dogpile.cache with a lock", REDIS, "dogpile", "asyncio", _use_dogpile, None),
-    Library("redis-py, GET and SET", REDIS, "redis", "asyncio", _use_redis_py, _redis_py_locks),
+    Library("cashews with a lock", REDIS, "cashews", "asyncio", _run_with_cashews, _cashews_locks),
+    Library("dogpile.cache with a lock", REDIS, "dogpile", "asyncio", _run_with_dogpile, None),
+    Library(
+        "redis-py, GET and SET", REDIS, "redis", "asyncio", _run_with_redis_py, _redis_py_locks
+    ),
 )
 
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final, Protocol
 
 from ....node.client.channel import Command
-from ....node.client.exchange import ClusterRequest, Done, Send
+from ....node.client.cluster_request import ClusterRequest, Done, Send
 from ....node.client.topology import Topology
 from ....slots.address import Address
 from ....slots.hashing import key_slot
@@ -69,16 +69,16 @@ class NonRetryingClient:
         exchange = ClusterRequest(
             self._topology, key_slot(key.encode()), command, retries_only_redirects=True
         )
-        while isinstance(send := exchange.step, Send):
+        while isinstance(send := exchange.next_step, Send):
             if send.address not in self._connections:
                 opened = connect(*send.address, self._timeout_s)
                 self._connections[send.address] = RespConnection(opened)
             connection = self._connections[send.address]
             connection.send(*send.commands)
             replies = [connection.read() for _ in send.commands]
-            exchange.answered(replies, is_last=time.monotonic() > deadline_s)
-        assert isinstance(exchange.step, Done)
-        return exchange.step.replies[0]
+            exchange.on_replies(replies, is_last=time.monotonic() > deadline_s)
+        assert isinstance(exchange.next_step, Done)
+        return exchange.next_step.replies[0]
 
 
 class RetryingClient:
@@ -106,28 +106,28 @@ class RetryingClient:
         """Run commands on the slot of a key, until none of them gets an error."""
         deadline_s = time.monotonic() + _TIMEOUT_S
         exchange = ClusterRequest(self._topology, key_slot(key.encode()), *commands)
-        while isinstance(send := exchange.step, Send):
+        while isinstance(send := exchange.next_step, Send):
             if time.monotonic() > deadline_s:
                 raise TimeoutError(f"no node responded for key {key}: {dict(self.errors)}")
-            time.sleep(send.pause_ms / 1000)
+            time.sleep(send.delay_ms / 1000)
             with suppress(AdminError):
                 replies = self._send_commands(send.address, send.commands)
                 texts = [str(reply) for reply in replies if isinstance(reply, Exception)]
                 self.errors.update(text for text in texts if not text.startswith("MOVED"))
                 if not any(text.startswith("CLUSTERDOWN") for text in texts):
-                    exchange.answered(replies)
+                    exchange.on_replies(replies)
                     continue
             self.failed_at = time.time()
             self._refresh_slot_map(send.address)
             time.sleep(_RETRY_DELAY_S)
             exchange = ClusterRequest(self._topology, exchange.slot, *commands)
-        assert isinstance(exchange.step, Done)
-        return exchange.step.replies
+        assert isinstance(exchange.next_step, Done)
+        return exchange.next_step.replies
 
     def _send_commands(self, address: Address, commands: Sequence[Command]) -> list[Reply]:
         if address not in self._connections:
             self._connections[address] = Connection(address, self._access)
-        return self._connections[address].replies(commands)
+        return self._connections[address].call_pipeline(commands)
 
     def _refresh_slot_map(self, suspect: Address) -> None:
         """Refresh the slot map from a node other than `suspect`."""

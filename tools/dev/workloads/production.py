@@ -25,5 +25,5 @@ def production_cluster(
         node_timeout_ms=timeout_ms,
         options=options,
         extra_options=extra_options,
-        _internal=InternalOptions(relayed=False, uses_test_presets=False),
+        _internal=InternalOptions(uses_relay=False, uses_test_presets=False),
     )

@@ -18,7 +18,7 @@ from attrs import frozen
 
 #: The length of a key name, and the memory overhead per key.
 KEY_BYTES: Final = 16
-_OVERHEAD_BYTES: Final = 34
+_KEY_OVERHEAD_BYTES: Final = 34
 
 
 @frozen
@@ -27,12 +27,12 @@ class Trace:
     seconds: float
     #: The key of each request, and the size of each key's value.
     requests: Sequence[int]
-    sizes: Sequence[int]
+    value_sizes: Sequence[int]
 
     @property
     def footprint_bytes(self) -> int:
         """The approximate memory usage of all keys."""
-        return sum(self.sizes) + len(self.sizes) * (KEY_BYTES + _OVERHEAD_BYTES)
+        return sum(self.value_sizes) + len(self.value_sizes) * (KEY_BYTES + _KEY_OVERHEAD_BYTES)
 
 
 def read_trace(path: Path) -> Trace:
@@ -107,6 +107,6 @@ def miss_ratio_lower_bounds(trace: Trace, limits_bytes: Iterable[int]) -> list[f
     keys = np.array(trace.requests)
     order = np.argsort(keys, kind="stable")
     is_repeat = keys[order[1:]] == keys[order[:-1]]
-    sizes = np.array(trace.sizes)[keys[order[1:]]] + KEY_BYTES
+    sizes = np.array(trace.value_sizes)[keys[order[1:]]] + KEY_BYTES
     spent = np.cumsum(np.sort((np.diff(order) * sizes)[is_repeat]), dtype=float)
     return [1 - int(np.searchsorted(spent, each * len(keys))) / len(keys) for each in limits_bytes]

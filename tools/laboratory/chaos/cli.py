@@ -51,12 +51,12 @@ from .plan import (
 from .random_faults import plan_from_seed
 from .report import json_report, text_report
 from .run import run_on_addresses, run_plan
-from .verdict import judge
+from .verdict import evaluate_history
 
-USAGE: Final = 2
+EXIT_USAGE: Final = 2
 DEFAULT_ROUNDS: Final = 3
 DEFAULT_PLAN: Final = "smoke"
-ALL_PLANS: Final = "all"
+ALL_PLANS_KEYWORD: Final = "all"
 
 
 def builtin_plans() -> dict[str, Plan]:
@@ -113,7 +113,7 @@ def make_parser() -> argparse.ArgumentParser:
     run.add_argument("--quiet", action="store_true", help="do not show progress")
     _add_plan_override_options(run)
     _add_report_options(run)
-    run.set_defaults(run=_run)
+    run.set_defaults(run=_run_plan_command)
     check = commands.add_parser("check", help="check a recorded history again")
     check.add_argument("history", type=Path)
     _add_report_options(check)
@@ -135,7 +135,7 @@ def _add_compare_arguments(comparison: argparse.ArgumentParser) -> None:
         "plans",
         nargs="*",
         metavar="PLAN",
-        help=f"plans to run, or {ALL_PLANS!r} for all built-in plans",
+        help=f"plans to run, or {ALL_PLANS_KEYWORD!r} for all built-in plans",
     )
     comparison.add_argument(
         "--server",
@@ -151,7 +151,7 @@ def _add_compare_arguments(comparison: argparse.ArgumentParser) -> None:
     )
     _add_result_file_options(comparison)
     _add_plan_override_options(comparison)
-    comparison.set_defaults(run=_compare)
+    comparison.set_defaults(run=_compare_servers)
 
 
 def _add_promise_arguments(parser: argparse.ArgumentParser) -> None:
@@ -170,7 +170,7 @@ def _add_promise_arguments(parser: argparse.ArgumentParser) -> None:
         "--seed", type=int, default=1, help="first random seed (default: %(default)s)"
     )
     _add_result_file_options(parser)
-    parser.set_defaults(run=_check_promise)
+    parser.set_defaults(run=_check_durable_guarantee)
 
 
 def _add_result_file_options(parser: argparse.ArgumentParser) -> None:
@@ -203,14 +203,16 @@ def main(arguments: Sequence[str]) -> int:
             UserProgram(args[separator_index + 1 :]) if args[separator_index + 1 :] else None
         )
         run: Callable[[argparse.Namespace], int] = options.run
-        if options.companion is not None and (run is not _run or options.address is not None):
+        if options.companion is not None and (
+            run is not _run_plan_command or options.address is not None
+        ):
             raise BadPlanError("a command after -- requires 'chaos run' without --address")
         return run(options)
     except SystemExit as exit_request:
         return int(exit_request.code or 0)
     except (BadPlanError, HistoryError, LocalServerError, OSError) as failure:
         print(f"clustrio chaos: {failure}", file=sys.stderr)
-        return 1 if isinstance(failure, NeverConnectedError) else USAGE
+        return 1 if isinstance(failure, NeverConnectedError) else EXIT_USAGE
 
 
 def _list_plans_and_faults(options: argparse.Namespace) -> int:
@@ -262,7 +264,7 @@ def _wrap_to_terminal(line: str, stream: TextIO) -> str:
     )
 
 
-def _run(options: argparse.Namespace) -> int:
+def _run_plan_command(options: argparse.Namespace) -> int:
     plan = _select_plan(options)
     progress: Callable[[str], None] = (lambda line: None) if options.quiet else _print_progress
     if options.address is not None:
@@ -306,7 +308,7 @@ def _report_results(history: History, options: argparse.Namespace) -> int:
         options.record.write_text(
             "\n".join(history_to_json_lines(history)) + "\n", encoding="utf-8"
         )
-    verdict = judge(history)
+    verdict = evaluate_history(history)
     if options.html is not None:
         options.html.write_text(html_report(history, verdict), encoding="utf-8")
     if options.json:
@@ -319,10 +321,10 @@ def _report_results(history: History, options: argparse.Namespace) -> int:
     return verdict.exit_code
 
 
-def _compare(options: argparse.Namespace) -> int:
-    names = builtin_plans() if options.plans == [ALL_PLANS] else options.plans
+def _compare_servers(options: argparse.Namespace) -> int:
+    names = builtin_plans() if options.plans == [ALL_PLANS_KEYWORD] else options.plans
     if not names:
-        return _compare_writes(options)
+        return _compare_write_durability(options)
     plans = [_apply_plan_overrides(load_plan(name), options) for name in names]
     if options.quick:
         plans = [shorten_for_quick_run(plan) for plan in plans]
@@ -347,9 +349,9 @@ def _compare(options: argparse.Namespace) -> int:
     return _worst_exit_code(outcomes)
 
 
-def _compare_writes(options: argparse.Namespace) -> int:
+def _compare_write_durability(options: argparse.Namespace) -> int:
     """Compare lost writes and stale reads between servers under the same faults."""
-    found = contenders.contenders((options.server or ["redis-server"])[0])
+    found = contenders.compared_servers((options.server or ["redis-server"])[0])
     plans = [_apply_plan_overrides(load_plan(contenders.PLAN_NAME), options)]
     rounds = options.rounds or 1
     _print_progress(f"about {_format_duration(estimate_s(plans, list(found), rounds))}")
@@ -366,10 +368,12 @@ def _compare_writes(options: argparse.Namespace) -> int:
         options.json.write_text(as_json(outcomes, comparison_rows(outcomes)), encoding="utf-8")
     print(format_aligned_table(contenders.comparison_rows(outcomes)))
     # Only Clustrio affects the exit code, since the other servers don't make these guarantees.
-    return _worst_exit_code([each for each in outcomes if found[each.server].server is None])
+    return _worst_exit_code(
+        [each for each in outcomes if found[each.server].server_command is None]
+    )
 
 
-def _check_promise(options: argparse.Namespace) -> int:
+def _check_durable_guarantee(options: argparse.Namespace) -> int:
     known = [*promise.FAULT_SCENARIOS, promise.RANDOM_PLANS_NAME]
     names = options.faults or known
     for name in names:
@@ -378,7 +382,7 @@ def _check_promise(options: argparse.Namespace) -> int:
     total_s = promise.estimate_duration_s(names, options.rounds, options.random_plans)
     _print_progress(f"about {_format_duration(total_s)}")
     outcomes = _collect_outcomes(
-        promise.run_all(
+        promise.run_scenarios(
             names, options.rounds, options.random_plans, options.seed, options.directory
         )
     )
@@ -415,4 +419,4 @@ def _collect_outcomes(runs: Iterable[RunOutcome]) -> list[RunOutcome]:
 def _worst_exit_code(outcomes: Iterable[RunOutcome]) -> int:
     """Return the exit code for the worst outcome."""
     verdicts = [outcome.verdict for outcome in outcomes]
-    return max(USAGE if verdict is None else verdict.exit_code for verdict in verdicts)
+    return max(EXIT_USAGE if verdict is None else verdict.exit_code for verdict in verdicts)

@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from ....node.client.exchange import ClusterRequest, Done, Send
+from ....node.client.cluster_request import ClusterRequest, Done, Send
 from ....node.client.topology import Topology
 from ....node.runtime.clients.link import Link
 from ....slots.address import Address
@@ -36,17 +36,17 @@ class UnknownOutcomeError(Exception):
         self.address = address
 
 
-class ReportingClient:
+class OutcomeReportingClient:
     """A client with one connection to each node, which sends one request at a time."""
 
     def __init__(
-        self, addresses: Sequence[Address], timeout_s: float, seed: str, *, is_stubborn: bool
+        self, addresses: Sequence[Address], timeout_s: float, seed: str, *, sticks_to_node: bool
     ) -> None:
         """A stubborn client keeps using the same node until that node redirects it."""
         self._addresses = list(addresses)
         self._topology = Topology(addresses)
         self._timeout_s = timeout_s
-        self._is_sticky = is_stubborn
+        self._sticks_to_node = sticks_to_node
         self._rng = random.Random(seed)
         self._links: dict[Address, Link] = {}
 
@@ -68,17 +68,17 @@ class ReportingClient:
             self._topology, slot, *commands, *waits, retries_only_redirects=True
         )
         for _ in range(_REDIRECTS_MAX):
-            send = exchange.step
+            send = exchange.next_step
             assert isinstance(send, Send)
-            exchange.answered(await self._send(send))
-            if not isinstance(exchange.step, Done):
+            exchange.on_replies(await self._send(send))
+            if not isinstance(exchange.next_step, Done):
                 continue
-            replies = exchange.step.replies
+            replies = exchange.next_step.replies
             answers = replies[: len(commands)]
             errors = [str(reply) for reply in answers if isinstance(reply, Exception)]
             if not errors:
                 return replies, send.address
-            if errors[0].startswith("CLUSTERDOWN") and not self._is_sticky:
+            if errors[0].startswith("CLUSTERDOWN") and not self._sticks_to_node:
                 # This node may just be isolated, so ask the others.
                 await self._refresh_slot_map(send.address)
             raise NotExecutedError(errors[0])
@@ -96,7 +96,7 @@ class ReportingClient:
             raise UnknownOutcomeError(f"connection lost: {failure}", address) from None
         except trio.TooSlowError:
             await self._close_link(address)
-            if not self._is_sticky:
+            if not self._sticks_to_node:
                 await self._refresh_slot_map(address)
             raise UnknownOutcomeError("timed out", address) from None
 
@@ -106,7 +106,7 @@ class ReportingClient:
             return link
         try:
             with trio.fail_after(self._timeout_s):
-                link = self._links[address] = await Link.to(*address)
+                link = self._links[address] = await Link.connect(*address)
         except (OSError, trio.TooSlowError) as failure:
             await self._refresh_slot_map(address)
             raise NotExecutedError(f"cannot connect: {type(failure).__name__}") from None
@@ -122,12 +122,14 @@ class ReportingClient:
         self._topology.deprioritize(suspect)
         others = [address for address in self._addresses if address != suspect]
         for address in self._rng.sample(others, min(2, len(others))):
-            for reply in await ask(address, [["CLUSTER", "SLOTS"]], _SLOT_MAP_TIMEOUT_S):
+            for reply in await query_node(address, [["CLUSTER", "SLOTS"]], _SLOT_MAP_TIMEOUT_S):
                 self._topology.update_from_cluster_slots(reply, address[0])
                 return
 
 
-async def ask(address: Address, commands: Sequence[Command], timeout_s: float) -> list[Reply]:
+async def query_node(
+    address: Address, commands: Sequence[Command], timeout_s: float
+) -> list[Reply]:
     """Run commands over a new connection. Return an empty list if the node doesn't reply."""
     with closing(Poller(timeout_s)) as poller:
         return await poller.poll(address, commands)

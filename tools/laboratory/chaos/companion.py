@@ -30,7 +30,7 @@ class UserProgram:
     def __init__(self, command: Sequence[str]) -> None:
         self.command = command
         self.exit_code: int | None = None
-        self._has_missed_faults = False
+        self._exited_before_faults_ended = False
 
     @contextmanager
     def running(self, cluster: LocalCluster) -> Iterator[None]:
@@ -65,7 +65,7 @@ class UserProgram:
         }
         try:
             return children.start(
-                shell.command_line(self.command),
+                shell.resolve_command_for_popen(self.command),
                 environment=environment,
                 stdin=None,
                 stdout=2,
@@ -76,18 +76,18 @@ class UserProgram:
 
     def on_fault_ended(self) -> None:
         """Record whether the program was running until the end of the fault."""
-        self._has_missed_faults = self._process.poll() is not None
+        self._exited_before_faults_ended = self._process.poll() is not None
 
     @property
     def has_passed(self) -> bool:
         """Whether the program ran during all faults, and then exited with code 0."""
-        return self.exit_code == 0 and not self._has_missed_faults
+        return self.exit_code == 0 and not self._exited_before_faults_ended
 
     @property
-    def result(self) -> str:
+    def exit_description(self) -> str:
         """A description of how the program ended."""
         text = f"{self.command[0]} exited with code {self.exit_code}"
-        if self.exit_code == 0 and self._has_missed_faults:
+        if self.exit_code == 0 and self._exited_before_faults_ended:
             text += (
                 " before the last fault had ended; keep it running until the file "
                 f"named in {DONE_FILE_VARIABLE} exists"

@@ -18,9 +18,9 @@ from ...local.errors import LocalServerError
 from .history import History, history_to_json_lines
 from .page import comparison_page, html_report
 from .plan import Plan, with_duration
-from .report import seconds
+from .report import format_seconds_list
 from .run import LOAD_AFTER_RECOVERY_S, run_plan
-from .verdict import RunStats, Verdict, judge
+from .verdict import RunStats, Verdict, evaluate_history
 
 CLUSTRIO_SERVER_NAME: Final = "clustrio"
 #: The maximum duration of a plan with --quick.
@@ -28,7 +28,7 @@ QUICK_DURATION_S: Final = 30.0
 #: The time for startup, recovery and checks, on two idle CPUs.
 _RUN_OVERHEAD_S: Final = 5.0
 #: Smaller differences are below the resolution of the measurements.
-_RESOLUTION_S: Final = 0.2
+_MEASUREMENT_RESOLUTION_S: Final = 0.2
 #: Longer stalls are reported, because they can trigger failovers without any fault.
 STALL_REPORT_THRESHOLD_S: Final = 0.5
 COLUMNS: Final = (
@@ -85,7 +85,7 @@ class ComparisonRow:
             middle = statistics.median(failovers)
             shown = f"{middle:.2f} ({failovers[0]:.2f} to {failovers[-1]:.2f})"
         else:
-            shown = seconds(failovers)
+            shown = format_seconds_list(failovers)
         counts = (self.acknowledged, self.lost, self.lost_unexplained, self.lost_after_wait)
         times = (self.unavailable_s, self.unavailable_mean_s, self.split_brain_s)
         return [
@@ -162,11 +162,11 @@ def describe_worse_metrics(rows: Sequence[ComparisonRow], server: str, other: st
             ("lost writes", row.lost / max(row.acknowledged, 1),
              reference.lost / max(reference.acknowledged, 1), 0.0),
             ("unexplained losses", row.lost_unexplained, reference.lost_unexplained, 0.0),
-            ("unavailable, worst slot", row.unavailable_s, reference.unavailable_s, _RESOLUTION_S),
+            ("unavailable, worst slot", row.unavailable_s, reference.unavailable_s, _MEASUREMENT_RESOLUTION_S),
             ("unavailable, mean", row.unavailable_mean_s, reference.unavailable_mean_s,
-             _RESOLUTION_S),
-            ("split brain", row.split_brain_s, reference.split_brain_s, _RESOLUTION_S),
-            ("failover", *_median_failover_times(row, reference), _RESOLUTION_S),
+             _MEASUREMENT_RESOLUTION_S),
+            ("split brain", row.split_brain_s, reference.split_brain_s, _MEASUREMENT_RESOLUTION_S),
+            ("failover", *_median_failover_times(row, reference), _MEASUREMENT_RESOLUTION_S),
         )  # fmt: skip
         found += [
             f"{row.plan}: {name} {own:.4g} here, {theirs:.4g} with {other}"
@@ -276,7 +276,7 @@ def _run_once(
     except (LocalServerError, OSError) as failure:
         message = f"{type(failure).__name__}: {failure}".splitlines()[0]
         return RunOutcome(plan.name, server, number, None, message), None
-    verdict = judge(history)
+    verdict = evaluate_history(history)
     if directory is not None:
         _save_run(directory, stem, history, verdict)
     return RunOutcome(plan.name, server, number, verdict), history

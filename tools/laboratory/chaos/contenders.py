@@ -9,9 +9,9 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from ...local.system_load import slowness
+from ...local.system_load import timeout_scale_factor
 from .compare import RunOutcome
-from .history import INFO, OK, WRITE, History
+from .history import ACTION_WRITE, OUTCOME_OK, OUTCOME_UNKNOWN, History
 from .plan import Plan
 from .run import run_plan
 
@@ -21,20 +21,22 @@ TABLE_HEADER: Final = ("", "acknowledged writes lost", "stale reads", "not linea
 
 
 @frozen
-class Contender:
+class ComparedServer:
     name: str
     #: The server command, or None for Clustrio.
-    server: str | None
+    server_command: str | None
     #: Whether a write only counts as acknowledged once WAIT confirms its replication.
-    waits: bool = False
+    uses_wait: bool = False
 
     def run(self, plan: Plan, logs: Path | None) -> History:
-        """Run a plan. With `waits`, writes that WAIT didn't confirm count as unacknowledged."""
-        workloads = (evolve(each, wait_replicas=int(self.waits)) for each in plan.workloads)
+        """Run a plan. With `uses_wait`, writes that WAIT didn't confirm count as unacknowledged."""
+        workloads = (evolve(each, wait_replicas=int(self.uses_wait)) for each in plan.workloads)
         plan = evolve(plan, workloads=tuple(workloads))
         # Failovers take longer on a busy machine, so stretch the faults to outlast them.
-        history = run_plan(scale_plan_times(plan, slowness()), server=self.server, logs=logs)
-        return mark_unreplicated_writes_unknown(history) if self.waits else history
+        history = run_plan(
+            scale_plan_times(plan, timeout_scale_factor()), server=self.server_command, logs=logs
+        )
+        return mark_unreplicated_writes_unknown(history) if self.uses_wait else history
 
 
 def scale_plan_times(plan: Plan, factor: float) -> Plan:
@@ -46,12 +48,12 @@ def scale_plan_times(plan: Plan, factor: float) -> Plan:
     return evolve(plan, duration_s=plan.duration_s * factor, faults=tuple(faults))
 
 
-def contenders(server: str) -> dict[str, Contender]:
+def compared_servers(server: str) -> dict[str, ComparedServer]:
     """Return the three contenders by name."""
     found = (
-        Contender(server, server),
-        Contender(f"{server} with WAIT 1", server, waits=True),
-        Contender("clustrio with cluster-durable", None),
+        ComparedServer(server, server),
+        ComparedServer(f"{server} with WAIT 1", server, uses_wait=True),
+        ComparedServer("clustrio with cluster-durable", None),
     )
     return {each.name: each for each in found}
 
@@ -59,8 +61,8 @@ def contenders(server: str) -> dict[str, Contender]:
 def mark_unreplicated_writes_unknown(history: History) -> History:
     """Return the history with unreplicated writes marked as having an unknown outcome."""
     operations = [
-        evolve(each, outcome=INFO)
-        if each.action == WRITE and each.outcome == OK and not each.replicas
+        evolve(each, outcome=OUTCOME_UNKNOWN)
+        if each.action == ACTION_WRITE and each.outcome == OUTCOME_OK and not each.replicas
         else each
         for each in history.operations
     ]
@@ -72,10 +74,10 @@ def comparison_rows(outcomes: Iterable[RunOutcome]) -> list[tuple[str, ...]]:
     by_name: dict[str, list[RunOutcome]] = {}
     for each in outcomes:
         by_name.setdefault(each.server, []).append(each)
-    return [TABLE_HEADER, *(_row(name, runs) for name, runs in by_name.items())]
+    return [TABLE_HEADER, *(_table_row(name, runs) for name, runs in by_name.items())]
 
 
-def _row(name: str, runs: Sequence[RunOutcome]) -> tuple[str, ...]:
+def _table_row(name: str, runs: Sequence[RunOutcome]) -> tuple[str, ...]:
     error_message = next((run.error for run in runs if run.verdict is None), "")
     if error_message:
         return name, f"did not run: {error_message}"

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from ...common.wire import CallError
-from ...local.cluster import CLIENTS_SIDE, LocalCluster
+from ...local.cluster import CLIENTS_PARTITION_SIDE, LocalCluster
 from ...local.errors import LocalServerError
 from ...local.node import Node
 from ...local.relay import EndpointPair
@@ -21,10 +21,10 @@ from ...local.shape import slot_ranges
 from .history import FaultSpan
 from .plan import FAULT_DEFAULTS, FaultPlan, Plan
 from .recorder import HistoryRecorder
-from .targets import CLIENTS_INDEX, resolve_targets, ring_cuts
+from .targets import CLIENTS_PSEUDO_NODE_INDEX, links_to_cut_for_ring, resolve_targets
 
 _EXPECTED_ERRORS: Final = (OSError, CallError, LocalServerError)
-_JOIN_TIMEOUT_S: Final = 30.0
+_THREAD_JOIN_TIMEOUT_S: Final = 30.0
 
 Undo = Callable[[], None]
 H = TypeVar("H", bound=Hashable)
@@ -35,14 +35,16 @@ class LiveRoles:
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
-        self._middle_slots = [slots[len(slots) // 2] for slots in slot_ranges(cluster.primaries)]
+        self._middle_slot_by_shard = [
+            slots[len(slots) // 2] for slots in slot_ranges(cluster.primaries)
+        ]
         self._last_known_primaries = list(range(cluster.primaries))
 
     def primary_of_shard(self, shard: int) -> int:
         """Return the shard's primary, or the last known primary if none can be found."""
         with contextlib.suppress(*_EXPECTED_ERRORS):
             self._last_known_primaries[shard] = self._cluster.primary_of_slot(
-                self._middle_slots[shard]
+                self._middle_slot_by_shard[shard]
             ).index
         return self._last_known_primaries[shard]
 
@@ -57,13 +59,13 @@ class LiveRoles:
         return [index for index in planned if index != primary]
 
 
-class FaultCounts:
+class ActiveFaultCounts:
     """Counts the active faults per target, such as a stopped node or a cut link."""
 
     def __init__(self) -> None:
         self._counts: Counter[Hashable] = Counter()
 
-    def take(self, what: str, things: Iterable[H]) -> Callable[[], list[H]]:
+    def acquire(self, what: str, things: Iterable[H]) -> Callable[[], list[H]]:
         """Register a fault on some targets, and return a function that releases it.
 
         That function returns the targets that no longer have a fault of this kind.
@@ -92,14 +94,14 @@ class FaultRunner:
         self._plan = plan
         self._cluster = cluster
         self._recorder = recorder
-        self._hot_slots = hot_slots
+        self._get_workload_slots = hot_slots
         self._rng = random.Random(f"targets {plan.seed}")
         self._roles = LiveRoles(cluster)
         self._threads: list[threading.Thread] = []
         self._should_stop = threading.Event()
-        self._active_faults = FaultCounts()
+        self._active_faults = ActiveFaultCounts()
 
-    def begin(self, fault: FaultPlan) -> Undo:
+    def start_offset(self, fault: FaultPlan) -> Undo:
         """Start a fault, and return a function that ends it."""
         nodes = self._resolve_targets(fault.targets, ())
         others = self._resolve_targets(fault.towards, nodes)
@@ -139,7 +141,7 @@ class FaultRunner:
         others: tuple[int, ...],
         undo: Undo,
     ) -> None:
-        cuts_clients = bool(fault.settings.get("clients")) or CLIENTS_INDEX in others
+        cuts_clients = bool(fault.settings.get("clients")) or CLIENTS_PSEUDO_NODE_INDEX in others
         end_ms = self._recorder.now_ms()
         undo()
         self._recorder.history.faults.append(
@@ -158,12 +160,12 @@ class FaultRunner:
 
     def _node(self, index: int) -> Node:
         """Return the node for an index, as used in plans and histories."""
-        if index == CLIENTS_INDEX:
+        if index == CLIENTS_PSEUDO_NODE_INDEX:
             raise LocalServerError("this fault must target a node, not the clients")
         return self._cluster.nodes[index]
 
     def _stop_nodes(self, nodes: list[int], end: Callable[[Node], object]) -> Undo:
-        release = self._active_faults.take("down", nodes)
+        release = self._active_faults.acquire("down", nodes)
         for node in map(self._node, nodes):
             if node.is_running:
                 end(node)
@@ -179,11 +181,11 @@ class FaultRunner:
         try:
             self._cluster.restart(node, wait=False)
         except _EXPECTED_ERRORS as failure:
-            self._recorder.note(f"{node} failed to start: {failure}")
+            self._recorder.add_note(f"{node} failed to start: {failure}")
 
     def _pause(self, nodes: list[int]) -> Undo:
         running = [index for index in nodes if self._node(index).is_running]
-        release = self._active_faults.take("paused", running)
+        release = self._active_faults.acquire("paused", running)
         for index in running:
             self._cluster.pause(self._node(index))
 
@@ -195,23 +197,26 @@ class FaultRunner:
 
     # --- links ------------------------------------------------------------------------------
 
-    def _partition_side(self, nodes: Iterable[int]) -> list[Node | int | str]:
-        return [CLIENTS_SIDE if node == CLIENTS_INDEX else self._node(node) for node in nodes]
+    def _to_partition_endpoints(self, nodes: Iterable[int]) -> list[Node | int | str]:
+        return [
+            CLIENTS_PARTITION_SIDE if node == CLIENTS_PSEUDO_NODE_INDEX else self._node(node)
+            for node in nodes
+        ]
 
     def _isolate(self, nodes: list[int], settings: dict[str, float | str | bool]) -> Undo:
-        clients = [CLIENTS_INDEX] if settings["clients"] else []
+        clients = [CLIENTS_PSEUDO_NODE_INDEX] if settings["clients"] else []
         if not settings["rejects"]:
             every_node = [*range(len(self._cluster.nodes)), *clients]
             return self._cut_links([([node], every_node) for node in nodes])
         undo_cut = self._cut_links([(nodes, clients)] if clients else [])
-        release = self._active_faults.take("rejecting", nodes)
+        release = self._active_faults.acquire("rejecting", nodes)
         for index in nodes:
             self._cluster.reject(self._cluster.nodes[index], one_way=bool(settings["one_way"]))
 
         def admit() -> None:
             undo_cut()
             for index in release():
-                self._cluster.relay.set_rejecting(index, is_on=False)
+                self._cluster.relay.set_rejecting_firewall(index, is_on=False)
 
         return admit
 
@@ -223,21 +228,23 @@ class FaultRunner:
     ) -> Undo:
         pairs: set[EndpointPair] = set()
         for nodes, others in cuts:
-            a, b = self._partition_side(nodes), self._partition_side(others)
+            a, b = self._to_partition_endpoints(nodes), self._to_partition_endpoints(others)
             pairs |= self._cluster.links_between(a, b, one_way=one_way)
             self._cluster.partition(a, b, one_way=one_way)
-        release = self._active_faults.take("cut", pairs)
-        return lambda: self._cluster.relay.run(lambda rules: rules.heal(cuts=release()))
+        release = self._active_faults.acquire("cut", pairs)
+        return lambda: self._cluster.relay.update_link_faults(
+            lambda rules: rules.heal(cuts=release())
+        )
 
     def _partition_into_ring(self) -> Undo:
-        cuts = ring_cuts([node.index for node in self._cluster.nodes])
+        cuts = links_to_cut_for_ring([node.index for node in self._cluster.nodes])
         return self._cut_links([([one], [other]) for one, other in cuts])
 
     def _slow_down_links(self, nodes: list[int], settings: dict[str, float | str | bool]) -> Undo:
         pairs = self._cluster.links_between(
-            self._partition_side(nodes), [*self._cluster.nodes, CLIENTS_SIDE]
+            self._to_partition_endpoints(nodes), [*self._cluster.nodes, CLIENTS_PARTITION_SIDE]
         )
-        release = self._active_faults.take("slow", pairs)
+        release = self._active_faults.acquire("slow", pairs)
         for node in map(self._node, nodes):
             self._cluster.slow(
                 node,
@@ -245,12 +252,14 @@ class FaultRunner:
                 float(settings["jitter_ms"]),
                 float(settings["loss"]),
             )
-        return lambda: self._cluster.relay.run(lambda rules: rules.heal(slow=release()))
+        return lambda: self._cluster.relay.update_link_faults(
+            lambda rules: rules.heal(slow=release())
+        )
 
     # --- disks ------------------------------------------------------------------------------
 
     def _fill_disks(self, nodes: list[int]) -> Undo:
-        release = self._active_faults.take("full", nodes)
+        release = self._active_faults.acquire("full", nodes)
         for node in nodes:
             self._cluster.fill_disk(self._node(node))
 
@@ -277,7 +286,7 @@ class FaultRunner:
                 note = action()
             except _EXPECTED_ERRORS as failure:
                 note = f"given up: {failure}".splitlines()[0][:300]
-                self._recorder.note(f"{fault} {note}")
+                self._recorder.add_note(f"{fault} {note}")
             span = FaultSpan(
                 fault,
                 start_ms,
@@ -298,7 +307,7 @@ class FaultRunner:
         self, nodes: list[int], others: list[int], settings: dict[str, float | str | bool]
     ) -> Undo:
         source, target = self._node(nodes[0]), self._node(others[0])
-        used = dict.fromkeys(reversed(self._hot_slots()))
+        used = dict.fromkeys(reversed(self._get_workload_slots()))
         chosen: list[int] = []
 
         def move() -> str:
@@ -337,15 +346,15 @@ class FaultRunner:
             if not node.is_running:
                 if node.is_started:
                     last = node.log().strip().splitlines()[-1:]
-                    self._recorder.note(f"{node} exited unexpectedly: {' '.join(last)[:300]}")
+                    self._recorder.add_note(f"{node} exited unexpectedly: {' '.join(last)[:300]}")
                 self._restart_node(node)
         for thread in self._threads:
-            thread.join(_JOIN_TIMEOUT_S)
+            thread.join(_THREAD_JOIN_TIMEOUT_S)
 
     def finish_slot_migrations(self) -> int:
         """Finish interrupted migrations like `redis-cli --cluster fix`, and return the count."""
         finished = 0
-        for slot, target in self._open_slots():
+        for slot, target in self._migrating_slots():
             try:
                 if self._cluster.primary_of_slot(slot) is target:
                     self._set_slot_owner(slot, target)
@@ -353,7 +362,7 @@ class FaultRunner:
                     self._cluster.migrate(slot, target)
                 finished += 1
             except _EXPECTED_ERRORS as failure:
-                self._recorder.note(
+                self._recorder.add_note(
                     f"cannot finish migrating slot {slot}: {failure}".splitlines()[0]
                 )
         return finished
@@ -364,7 +373,7 @@ class FaultRunner:
             with contextlib.suppress(*_EXPECTED_ERRORS):
                 node.call("CLUSTER", "SETSLOT", slot, "NODE", name)
 
-    def _open_slots(self) -> list[tuple[int, Node]]:
+    def _migrating_slots(self) -> list[tuple[int, Node]]:
         """Return the slots that are being migrated, and their target nodes."""
         found: dict[int, Node] = {}
         by_id: dict[str, Node] = {}

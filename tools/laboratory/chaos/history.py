@@ -16,16 +16,16 @@ from attrs import Factory, define, frozen
 from ....slots.hashing import key_slot
 from .plan import BadPlanError, Plan, plan_from_dict
 
-OK: Final = "ok"
+OUTCOME_OK: Final = "ok"
 OUTCOME_FAIL: Final = "fail"
-INFO: Final = "info"
+OUTCOME_UNKNOWN: Final = "info"
 
 #: A value written or read: an element, nothing, a list, or a list of lists.
-Value = None | int | list["Value"]
+OperationValue = None | int | list["OperationValue"]
 
-READ: Final = "read"
-WRITE: Final = "write"
-PROBE: Final = "probe"
+ACTION_READ: Final = "read"
+ACTION_WRITE: Final = "write"
+PROBE_WORKLOAD: Final = "probe"
 
 
 class HistoryError(Exception): ...
@@ -44,7 +44,7 @@ class Operation:
     workload: str
     action: str
     key: str
-    value: Value
+    value: OperationValue
     start_ms: float
     end_ms: float
     outcome: str
@@ -52,7 +52,7 @@ class Operation:
     node: int = -1
     error: str = ""
     #: The reply to a write, if it contains information.
-    reply: Value = None
+    reply: OperationValue = None
     #: The result of WAIT.
     replicas: int | None = None
 
@@ -81,7 +81,7 @@ class FaultSpan:
 
 
 @frozen
-class ViewSpan:
+class NodeViewSpan:
     """What a node reported about itself and the cluster, and for how long."""
 
     node: int
@@ -105,11 +105,11 @@ class FinalRead:
 
     workload: str
     key: str
-    value: Value
+    value: OperationValue
     #: Whether the key could be read.
     is_known: bool = True
     #: The values on the replicas, by node.
-    copies: Mapping[str, Value] = Factory(dict)
+    copies: Mapping[str, OperationValue] = Factory(dict)
 
 
 @define
@@ -129,12 +129,12 @@ class History:
     convergence_error: str = ""
     operations: list[Operation] = Factory(list)
     faults: list[FaultSpan] = Factory(list)
-    views: list[ViewSpan] = Factory(list)
+    views: list[NodeViewSpan] = Factory(list)
     final_reads: list[FinalRead] = Factory(list)
     notes: list[str] = Factory(list)
 
     @property
-    def timeout_ms(self) -> int:
+    def node_timeout_ms(self) -> int:
         return self.plan.node_timeout_ms
 
     def reliable_final_reads(self) -> dict[str, FinalRead]:
@@ -159,7 +159,7 @@ class History:
 #: The kinds of records in a file, and the lists of a history that hold them.
 _RECORD_TYPES: Final[Mapping[str, tuple[type, str]]] = {
     "fault": (FaultSpan, "faults"),
-    "view": (ViewSpan, "views"),
+    "view": (NodeViewSpan, "views"),
     "operation": (Operation, "operations"),
     "final": (FinalRead, "final_reads"),
 }

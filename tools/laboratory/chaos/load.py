@@ -15,14 +15,30 @@ from ....slots.address import Address
 from ....slots.hashing import key_slot
 from ...local.errors import LocalServerError
 from ...local.shape import slot_ranges
-from .client import Command, NotExecutedError, ReportingClient, UnknownOutcomeError, ask
-from .history import INFO, OK, OUTCOME_FAIL, PROBE, READ, WRITE, FinalRead, Operation, Value
+from .client import (
+    Command,
+    NotExecutedError,
+    OutcomeReportingClient,
+    UnknownOutcomeError,
+    query_node,
+)
+from .history import (
+    ACTION_READ,
+    ACTION_WRITE,
+    OUTCOME_FAIL,
+    OUTCOME_OK,
+    OUTCOME_UNKNOWN,
+    PROBE_WORKLOAD,
+    FinalRead,
+    Operation,
+    OperationValue,
+)
 from .observer import NodeObserver
 from .plan import Plan, WorkloadPlan
 from .recorder import HistoryRecorder
 from .workloads import (
     COUNTER_WORKLOAD,
-    Counter,
+    UniqueElementGenerator,
     Workload,
     WorkloadRequest,
     parse_value_untrusted,
@@ -59,27 +75,27 @@ class NodeAddresses:
     """Node addresses for clients, and direct addresses that bypass network faults."""
 
     addresses: list[Address]
-    direct: list[Address]
+    direct_addresses: list[Address]
 
 
-class Load:
+class LoadGenerator:
     """All clients of a run."""
 
     def __init__(self, plan: Plan, cluster: NodeAddresses, recorder: HistoryRecorder) -> None:
         self._plan = plan
-        self._cluster = cluster
+        self._node_addresses = cluster
         self._recorder = recorder
-        elements = Counter()
+        elements = UniqueElementGenerator()
         self.workloads = [
             Workload(number, each, elements, str(plan.seed))
             for number, each in enumerate(plan.workloads)
         ]
-        self._elements = elements
+        self._element_generator = elements
         self._should_stop = threading.Event()
         self._failure: BaseException | None = None
         self._ready = threading.Event()
         self._are_clients_done = threading.Event()
-        self._token: trio.lowlevel.TrioToken | None = None
+        self._trio_token: trio.lowlevel.TrioToken | None = None
         self._thread = threading.Thread(target=self._run, name="clustrio-chaos-load", daemon=True)
 
     # --- called from the thread that injects faults -----------------------------------------------
@@ -103,12 +119,12 @@ class Load:
     def close(self) -> None:
         """Stop all tasks, and re-raise any error from the thread."""
         self._should_stop.set()
-        if self._token is not None:
+        if self._trio_token is not None:
             try:
-                self._token.run_sync_soon(self._nursery.cancel_scope.cancel)
+                self._trio_token.run_sync_soon(self._nursery.cancel_scope.cancel)
             except trio.RunFinishedError:
                 # The thread exited early. Its exception is raised below.
-                self._token = None
+                self._trio_token = None
         self._thread.join(timeout=10)
         if self._failure is not None:
             raise self._failure
@@ -127,13 +143,13 @@ class Load:
     async def _run_tasks(self) -> None:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            self._token = trio.lowlevel.current_trio_token()
+            self._trio_token = trio.lowlevel.current_trio_token()
             index_of = {
-                f"{host}:{port}": i for i, (host, port) in enumerate(self._cluster.addresses)
+                f"{host}:{port}": i for i, (host, port) in enumerate(self._node_addresses.addresses)
             }
-            for index, address in enumerate(self._cluster.direct):
+            for index, address in enumerate(self._node_addresses.direct_addresses):
                 nursery.start_soon(NodeObserver(index, address, self._recorder, index_of).run)
-            nursery.start_soon(self._watch_stalls)
+            nursery.start_soon(self._detect_event_loop_stalls)
             async with trio.open_nursery() as clients:
                 for key in probe_keys(self._plan.primaries):
                     clients.start_soon(self._run_probe, key)
@@ -144,7 +160,7 @@ class Load:
             self._are_clients_done.set()
             await trio.sleep_forever()
 
-    async def _watch_stalls(self) -> None:
+    async def _detect_event_loop_stalls(self) -> None:
         """Detect stalls of this event loop, which are not the cluster's fault."""
         while not self._should_stop.is_set():
             started_s = trio.current_time()
@@ -155,12 +171,12 @@ class Load:
 
     async def _run_client(self, workload: Workload, number: int) -> None:
         name = f"{workload.name}.{number}"
-        client = ReportingClient(
-            self._cluster.addresses,
+        client = OutcomeReportingClient(
+            self._node_addresses.addresses,
             self._plan.operation_timeout_ms / 1000,
             f"{self._plan.seed} {name}",
             # Half of the clients are stubborn, because the two kinds find different bugs.
-            is_stubborn=number % 2 == 1,
+            sticks_to_node=number % 2 == 1,
         )
         pause_s = 1 / workload.plan.rate
         await trio.sleep(pause_s * number / workload.plan.clients)
@@ -179,29 +195,29 @@ class Load:
                 await client.aclose()
 
     async def _send_and_record(
-        self, client: ReportingClient, name: str, plan: WorkloadPlan, step: WorkloadRequest
+        self, client: OutcomeReportingClient, name: str, plan: WorkloadPlan, step: WorkloadRequest
     ) -> str:
         """Send a request, and record and return its outcome."""
         kind, start_ms = plan.kind, self._recorder.now_ms()
         value, reply, replicas, error, address = step.value, None, None, "", None
-        outcome = OK
+        outcome = OUTCOME_OK
         first_key = str(step.commands[-2][1]) if len(step.commands) > 1 else step.key
         waits: list[Command] = []
-        if step.action == WRITE and plan.wait_replicas:
+        if step.action == ACTION_WRITE and plan.wait_replicas:
             waits = [["WAIT", plan.wait_replicas, plan.wait_ms]]
         try:
             replies, address = await client.execute(first_key, step.commands, *waits)
             if waits:
                 counted = replies.pop()
                 replicas = counted if isinstance(counted, int) else None
-            if step.action == READ:
+            if step.action == ACTION_READ:
                 value = value_from_replies(kind, replies)
             elif kind == COUNTER_WORKLOAD:
                 reply = parse_value_untrusted(replies[-1])
         except NotExecutedError as refusal:
             outcome, error = OUTCOME_FAIL, str(refusal)
         except UnknownOutcomeError as unknown:
-            outcome, error, address = INFO, str(unknown), unknown.address
+            outcome, error, address = OUTCOME_UNKNOWN, str(unknown), unknown.address
         self._recorder.on_operation(
             Operation(
                 client=name,
@@ -221,15 +237,18 @@ class Load:
         return outcome
 
     async def _run_probe(self, key: str) -> None:
-        client = ReportingClient(
-            self._cluster.addresses, PROBE_TIMEOUT_S, f"{self._plan.seed} {key}", is_stubborn=False
+        client = OutcomeReportingClient(
+            self._node_addresses.addresses,
+            PROBE_TIMEOUT_S,
+            f"{self._plan.seed} {key}",
+            sticks_to_node=False,
         )
         wait_replicas = min((each.wait_replicas for each in self._plan.workloads), default=0)
-        plan = WorkloadPlan(PROBE, wait_replicas=wait_replicas)
+        plan = WorkloadPlan(PROBE_WORKLOAD, wait_replicas=wait_replicas)
         try:
             while not self._should_stop.is_set():
-                element = self._elements.next()
-                step = WorkloadRequest(WRITE, key, element, [["SET", key, element]])
+                element = self._element_generator.next()
+                step = WorkloadRequest(ACTION_WRITE, key, element, [["SET", key, element]])
                 await self._send_and_record(client, key, plan, step)
                 await trio.sleep(PROBE_PAUSE_S)
         finally:
@@ -247,13 +266,15 @@ async def read_final_values(
     keys_to_read = [
         (workload.plan.kind, key) for workload in workloads for key in workload.key_names
     ]
-    keys_to_read += [(PROBE, key) for key in probe_keys(plan.primaries)]
-    values: dict[str, Value] = {}
-    copies: dict[str, dict[str, Value]] = {}
+    keys_to_read += [(PROBE_WORKLOAD, key) for key in probe_keys(plan.primaries)]
+    values: dict[str, OperationValue] = {}
+    copies: dict[str, dict[str, OperationValue]] = {}
     queue = list(keys_to_read)
 
     async def read_some(number: int) -> None:
-        client = ReportingClient(cluster.addresses, 2.0, f"final {number}", is_stubborn=False)
+        client = OutcomeReportingClient(
+            cluster.addresses, 2.0, f"final {number}", sticks_to_node=False
+        )
         while queue:
             kind, key = queue.pop()
             found = await _read_with_retries(client, kind, key)
@@ -265,7 +286,7 @@ async def read_final_values(
         for number in range(_FINAL_READER_COUNT):
             nursery.start_soon(read_some, number)
     async with trio.open_nursery() as nursery:
-        for index, address in enumerate(cluster.direct):
+        for index, address in enumerate(cluster.direct_addresses):
             nursery.start_soon(_read_replica_values, index, address, keys_to_read, copies)
     return [
         FinalRead(kind, key, values.get(key), key in values, copies.get(key, {}))
@@ -274,10 +295,12 @@ async def read_final_values(
 
 
 def _base_workload_kind(kind: str) -> str:
-    return "register" if kind == PROBE else kind
+    return "register" if kind == PROBE_WORKLOAD else kind
 
 
-async def _read_with_retries(client: ReportingClient, kind: str, key: str) -> tuple[Value] | None:
+async def _read_with_retries(
+    client: OutcomeReportingClient, kind: str, key: str
+) -> tuple[OperationValue] | None:
     commands = read_commands(_base_workload_kind(kind), key)
     first_key = str(commands[-2][1]) if len(commands) > 1 else key
     for _ in range(_FINAL_READ_ATTEMPTS):
@@ -293,7 +316,7 @@ async def _read_replica_values(
     index: int,
     address: Address,
     keys_to_read: Sequence[tuple[str, str]],
-    copies: dict[str, dict[str, Value]],
+    copies: dict[str, dict[str, OperationValue]],
 ) -> None:
     """Read keys from a node if it is a replica, skipping keys of other shards."""
     for first in range(0, len(keys_to_read), _BATCH_SIZE):
@@ -304,7 +327,7 @@ async def _read_replica_values(
             if len(read_commands(_base_workload_kind(kind), key)) == 1
         ]
         commands = [read_commands(_base_workload_kind(kind), key)[0] for kind, key in simple]
-        replies = await ask(address, [["READONLY"], ["ROLE"], *commands], 2.0)
+        replies = await query_node(address, [["READONLY"], ["ROLE"], *commands], 2.0)
         role = replies[1] if replies else None
         if not isinstance(role, list) or role[0] != b"slave":
             return

@@ -21,7 +21,7 @@ from ....node.client.nodes import (
 )
 from ....slots.address import Address
 from ...observe.poller import Poller
-from .history import ViewSpan
+from .history import NodeViewSpan
 from .recorder import HistoryRecorder
 
 POLL_INTERVAL_S: Final = 0.1
@@ -34,14 +34,14 @@ def build_view(
     lines: Mapping[str, ClusterNodesLine],
     info: str,
     index_of: Mapping[str, int],
-) -> ViewSpan:
+) -> NodeViewSpan:
     """Build a node's current view. `index_of` maps `host:port` to node indexes."""
     own = myself_line(lines)
     owners = sorted((line.node_id, line.slots.text()) for line in lines.values() if line.slots)
     failed = {
         index_of.get(str(line.address), -1) for line in lines.values() if line.failure_flag == FAIL
     }
-    return ViewSpan(
+    return NodeViewSpan(
         node=node,
         start_ms=now_ms,
         end_ms=now_ms,
@@ -63,10 +63,10 @@ class NodeObserver:
         self._node = node
         self._address = address
         self._recorder = recorder
-        self._index_of = index_of
+        self._node_index_by_address = index_of
         # A view must not extend across a restart.
-        self._poller = Poller(_REPLY_TIMEOUT_S, hides_restarts=False)
-        self._view: ViewSpan | None = None
+        self._poller = Poller(_REPLY_TIMEOUT_S, reconnects_silently=False)
+        self._view: NodeViewSpan | None = None
 
     async def run(self) -> None:
         """Poll until cancelled."""
@@ -77,25 +77,25 @@ class NodeObserver:
                 self.on_view(await self._poll(), sent_ms)
                 await trio.sleep_until(started_s + POLL_INTERVAL_S)
         finally:
-            self.end()
+            self.record_current_view()
             self._poller.close()
 
-    def on_view(self, view: ViewSpan, sent_ms: float) -> None:
+    def on_view(self, view: NodeViewSpan, sent_ms: float) -> None:
         """Extend the current view, or start a new one."""
         last = self._view
         if last is not None and evolve(view, start_ms=last.start_ms, end_ms=last.end_ms) == last:
             self._view = evolve(last, end_ms=max(last.end_ms, sent_ms))
             return
-        self.end()
+        self.record_current_view()
         self._view = view
 
-    def end(self) -> None:
+    def record_current_view(self) -> None:
         """Record the current view."""
         if self._view is not None:
             self._recorder.history.views.append(self._view)
         self._view = None
 
-    async def _poll(self) -> ViewSpan:
+    async def _poll(self) -> NodeViewSpan:
         replies = await self._poller.poll(
             self._address, [["CLUSTER", "NODES"], ["CLUSTER", "INFO"]]
         )
@@ -103,7 +103,9 @@ class NodeObserver:
         match replies:
             case [bytes(nodes), bytes(info)]:
                 lines = parse_nodes(nodes.decode())
-                return build_view(self._node, now_ms, lines, info.decode(), self._index_of)
+                return build_view(
+                    self._node, now_ms, lines, info.decode(), self._node_index_by_address
+                )
             case _:
                 # It does not answer, or cannot report its view, for example while loading.
-                return ViewSpan(self._node, now_ms, now_ms, "")
+                return NodeViewSpan(self._node, now_ms, now_ms, "")

@@ -13,7 +13,7 @@ from .verdict import Verdict
 
 DESKTOP_WIDTH: Final = 1100
 PHONE_WIDTH: Final = 366
-DETAILED_WIDTH: Final = 3300
+ZOOMED_TIMELINE_WIDTH: Final = 3300
 FINDINGS_MAX: Final = 60
 
 
@@ -53,7 +53,7 @@ def html_report(history: History, verdict: Verdict) -> str:
 timeout {plan.node_timeout_ms} ms, seed {plan.seed}</p>
 {_timeline_figure(history)}
 <details><summary>Detailed timeline</summary>
-<div class="scroll">{draw_timeline(history, DETAILED_WIDTH)}</div></details>
+<div class="scroll">{draw_timeline(history, ZOOMED_TIMELINE_WIDTH)}</div></details>
 {_findings_section(verdict)}
 <h2>Results</h2>{render_table(stats_rows(verdict.stats))}
 <h2>Faults</h2>{render_table(faults)}

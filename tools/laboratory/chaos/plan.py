@@ -71,7 +71,7 @@ UNNUMBERED_TARGETS: Final = (
 )
 #: The kinds that can be chosen at random.
 RANDOM_FAULT_KINDS: Final = ("kill", "pause", "partition", "slow", "migrate", "failover")
-TOLERANCES: Final = ("none", "windows", "any")
+ANOMALY_TOLERANCES: Final = ("none", "windows", "any")
 
 
 class BadPlanError(Exception):
@@ -170,28 +170,32 @@ class _PlanTable:
         if not isinstance(value, dict):
             raise BadPlanError(f"{where}: expected a table, got {value!r}")
         self._entries: dict[str, object] = dict(value)
-        self.where = where
-        self._known: list[str] = []
+        self.error_location = where
+        self._known_entry_names: list[str] = []
 
-    def take(self, name: str, convert: Callable[[object, str], T], otherwise: T) -> T:
+    def pop_optional(self, name: str, convert: Callable[[object, str], T], otherwise: T) -> T:
         """Get an entry, or the default."""
-        self._known.append(name)
+        self._known_entry_names.append(name)
         if name not in self._entries:
             return otherwise
-        return convert(self._entries.pop(name), f"{self.where}.{name}")
+        return convert(self._entries.pop(name), f"{self.error_location}.{name}")
 
     def pop_required(self, name: str, convert: Callable[[object, str], T], hint: str = "") -> T:
         """Get a required entry. `hint` is added to the error if the entry is missing."""
         if name not in self._entries:
-            raise BadPlanError(f"{self.where}: {name} is missing" + (f"; {hint}" if hint else ""))
-        self._known.append(name)
-        return convert(self._entries.pop(name), f"{self.where}.{name}")
+            raise BadPlanError(
+                f"{self.error_location}: {name} is missing" + (f"; {hint}" if hint else "")
+            )
+        self._known_entry_names.append(name)
+        return convert(self._entries.pop(name), f"{self.error_location}.{name}")
 
-    def end(self) -> None:
+    def reject_unknown_entries(self) -> None:
         """Raise an error if there are unknown entries."""
         for name in self._entries:
-            known = ", ".join(sorted(self._known))
-            raise BadPlanError(f"{self.where}: unknown entry {name!r}; choose from: {known}")
+            known = ", ".join(sorted(self._known_entry_names))
+            raise BadPlanError(
+                f"{self.error_location}: unknown entry {name!r}; choose from: {known}"
+            )
 
 
 def _parse_string(value: object, where: str) -> str:
@@ -236,7 +240,7 @@ def _choice_parser(choices: Sequence[str]) -> Callable[[object, str], str]:
     return convert
 
 
-def _optional(convert: Callable[[object, str], T]) -> Callable[[object, str], T | None]:
+def _as_optional_parser(convert: Callable[[object, str], T]) -> Callable[[object, str], T | None]:
     """Widen a converter's result type for an optional entry."""
     return convert
 
@@ -263,13 +267,13 @@ def _parse_target(value: object, where: str) -> str:
     raise BadPlanError(f"{where}: unknown target {selector!r}; choose from: {known}")
 
 
-def _parse_options(value: object, where: str) -> dict[str, str]:
+def _parse_server_config(value: object, where: str) -> dict[str, str]:
     table = _PlanTable(value, where)
     names = list(value) if isinstance(value, dict) else []
-    return {name: table.pop_required(name, _parse_option) for name in names}
+    return {name: table.pop_required(name, _parse_config_value) for name in names}
 
 
-def _parse_option(value: object, where: str) -> str:
+def _parse_config_value(value: object, where: str) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     if not isinstance(value, str | int):
@@ -281,21 +285,23 @@ def _parse_workload(table: _PlanTable) -> WorkloadPlan:
     defaults = WorkloadPlan("register")
     workload = WorkloadPlan(
         kind=table.pop_required("kind", _choice_parser(list(WORKLOAD_DESCRIPTIONS))),
-        clients=table.take("clients", _integer_parser(1, 1000), defaults.clients),
-        rate=table.take("rate", _number_parser(0.1, 10_000), defaults.rate),
-        keys=table.take("keys", _integer_parser(1, 10_000), defaults.keys),
-        writes_per_key=table.take(
+        clients=table.pop_optional("clients", _integer_parser(1, 1000), defaults.clients),
+        rate=table.pop_optional("rate", _number_parser(0.1, 10_000), defaults.rate),
+        keys=table.pop_optional("keys", _integer_parser(1, 10_000), defaults.keys),
+        writes_per_key=table.pop_optional(
             "writes_per_key", _integer_parser(1, 1_000_000), defaults.writes_per_key
         ),
-        read_share=table.take("read_share", _number_parser(0, 1), defaults.read_share),
-        wait_replicas=table.take("wait_replicas", _integer_parser(0, 100), defaults.wait_replicas),
-        wait_ms=table.take("wait_ms", _integer_parser(1, 60_000), defaults.wait_ms),
+        read_share=table.pop_optional("read_share", _number_parser(0, 1), defaults.read_share),
+        wait_replicas=table.pop_optional(
+            "wait_replicas", _integer_parser(0, 100), defaults.wait_replicas
+        ),
+        wait_ms=table.pop_optional("wait_ms", _integer_parser(1, 60_000), defaults.wait_ms),
     )
-    table.end()
+    table.reject_unknown_entries()
     return workload
 
 
-def _setting_parser(default: FaultSetting) -> Callable[[object, str], FaultSetting]:
+def _fault_setting_parser(default: FaultSetting) -> Callable[[object, str], FaultSetting]:
     if isinstance(default, bool):
         return _parse_bool
     if isinstance(default, str):
@@ -307,13 +313,13 @@ def _parse_fault(table: _PlanTable, duration_s: float) -> FaultPlan:
     kind = table.pop_required("kind", _choice_parser(list(FAULT_DEFAULTS)))
     is_targeted = kind not in UNTARGETED_FAULTS
     settings = {
-        name: table.take(name, _setting_parser(default), default)
+        name: table.pop_optional(name, _fault_setting_parser(default), default)
         for name, default in FAULT_DEFAULTS[kind].items()
     }
     fault = FaultPlan(
         kind=kind,
         at_s=table.pop_required("at_s", _number_parser(0, duration_s)),
-        for_s=table.take("for_s", _optional(_number_parser(0, duration_s)), None),
+        for_s=table.pop_optional("for_s", _as_optional_parser(_number_parser(0, duration_s)), None),
         targets=table.pop_required("targets", _parse_targets) if is_targeted else (),
         towards=table.pop_required("towards", _parse_targets, TWO_SIDED_FAULT_HINTS[kind])
         if kind in TWO_SIDED_FAULT_HINTS
@@ -321,13 +327,13 @@ def _parse_fault(table: _PlanTable, duration_s: float) -> FaultPlan:
         settings=settings,
     )
     if float(settings.get("loss", 0.0)) > 1:
-        raise BadPlanError(f"{table.where}.loss: must be between 0 and 1")
+        raise BadPlanError(f"{table.error_location}.loss: must be between 0 and 1")
     if kind == "isolate" and settings["one_way"] and not settings["rejects"]:
         raise BadPlanError(
-            f"{table.where}.one_way: needs rejects = true; to drop packets in one direction, "
-            "use the kind 'partition'"
+            f"{table.error_location}.one_way: needs rejects = true; to drop packets in one "
+            "direction, use the kind 'partition'"
         )
-    table.end()
+    table.reject_unknown_entries()
     return fault
 
 
@@ -335,12 +341,12 @@ def _parse_random_faults(value: object, where: str) -> RandomFaultPlan:
     table = _PlanTable(value, where)
     draw = RandomFaultPlan(
         kinds=table.pop_required("kinds", _parse_fault_kinds),
-        interval_s=table.take(
+        interval_s=table.pop_optional(
             "interval_s", _number_parser(0.5, 3600), RandomFaultPlan(()).interval_s
         ),
-        calm_s=table.take("calm_s", _number_parser(0, 3600), RandomFaultPlan(()).calm_s),
+        calm_s=table.pop_optional("calm_s", _number_parser(0, 3600), RandomFaultPlan(()).calm_s),
     )
-    table.end()
+    table.reject_unknown_entries()
     return draw
 
 
@@ -352,21 +358,25 @@ def _parse_fault_kinds(value: object, where: str) -> tuple[str, ...]:
 
 def _parse_promises(value: object, where: str) -> Promises:
     table, defaults = _PlanTable(value, where), Promises()
-    tolerance = _choice_parser(TOLERANCES)
+    tolerance = _choice_parser(ANOMALY_TOLERANCES)
     seconds = _number_parser(0, 3600)
     promises = Promises(
-        lost_writes=table.take("lost_writes", tolerance, defaults.lost_writes),
-        stale_reads=table.take("stale_reads", tolerance, defaults.stale_reads),
-        dirty_reads=table.take("dirty_reads", tolerance, defaults.dirty_reads),
-        linearizable=table.take("linearizable", _parse_bool, defaults.linearizable),
-        split_brain_s=table.take("split_brain_s", _optional(seconds), None),
-        isolated_writes_s=table.take("isolated_writes_s", _optional(seconds), None),
-        unavailable_s=table.take("unavailable_s", _optional(seconds), None),
-        failover_s=table.take("failover_s", _optional(seconds), None),
-        failovers_max=table.take("failovers_max", _optional(_integer_parser(0, 1000)), None),
-        converge_s=table.take("converge_s", seconds, defaults.converge_s),
+        lost_writes=table.pop_optional("lost_writes", tolerance, defaults.lost_writes),
+        stale_reads=table.pop_optional("stale_reads", tolerance, defaults.stale_reads),
+        dirty_reads=table.pop_optional("dirty_reads", tolerance, defaults.dirty_reads),
+        linearizable=table.pop_optional("linearizable", _parse_bool, defaults.linearizable),
+        split_brain_s=table.pop_optional("split_brain_s", _as_optional_parser(seconds), None),
+        isolated_writes_s=table.pop_optional(
+            "isolated_writes_s", _as_optional_parser(seconds), None
+        ),
+        unavailable_s=table.pop_optional("unavailable_s", _as_optional_parser(seconds), None),
+        failover_s=table.pop_optional("failover_s", _as_optional_parser(seconds), None),
+        failovers_max=table.pop_optional(
+            "failovers_max", _as_optional_parser(_integer_parser(0, 1000)), None
+        ),
+        converge_s=table.pop_optional("converge_s", seconds, defaults.converge_s),
     )
-    table.end()
+    table.reject_unknown_entries()
     return promises
 
 
@@ -374,30 +384,33 @@ def plan_from_dict(value: object) -> Plan:
     """Build a plan from parsed TOML or JSON, raising BadPlanError if it is invalid."""
     table, defaults = _PlanTable(value, "plan"), Plan("")
     no_tables: list[_PlanTable] = []
-    duration_s = table.take("duration_s", _number_parser(0.5, 86_400), defaults.duration_s)
+    duration_s = table.pop_optional("duration_s", _number_parser(0.5, 86_400), defaults.duration_s)
     plan = Plan(
         name=table.pop_required("name", _parse_string),
-        about=table.take("about", _parse_string, defaults.about),
+        about=table.pop_optional("about", _parse_string, defaults.about),
         duration_s=duration_s,
-        primaries=table.take("primaries", _integer_parser(1, 1000), defaults.primaries),
-        replicas=table.take("replicas", _integer_parser(0, 10), defaults.replicas),
-        node_timeout_ms=table.take(
+        primaries=table.pop_optional("primaries", _integer_parser(1, 1000), defaults.primaries),
+        replicas=table.pop_optional("replicas", _integer_parser(0, 10), defaults.replicas),
+        node_timeout_ms=table.pop_optional(
             "node_timeout_ms", _integer_parser(100, 600_000), defaults.node_timeout_ms
         ),
-        seed=table.take("seed", _integer_parser(0, 2**32 - 1), defaults.seed),
-        options=table.take("options", _parse_options, {}),
-        workloads=tuple(map(_parse_workload, table.take("workload", _parse_tables, no_tables)))
+        seed=table.pop_optional("seed", _integer_parser(0, 2**32 - 1), defaults.seed),
+        options=table.pop_optional("options", _parse_server_config, {}),
+        workloads=tuple(
+            map(_parse_workload, table.pop_optional("workload", _parse_tables, no_tables))
+        )
         or DEFAULT_WORKLOADS,
         faults=tuple(
-            _parse_fault(each, duration_s) for each in table.take("fault", _parse_tables, no_tables)
+            _parse_fault(each, duration_s)
+            for each in table.pop_optional("fault", _parse_tables, no_tables)
         ),
-        draw=table.take("draw", _optional(_parse_random_faults), None),
-        promises=table.take("promises", _parse_promises, defaults.promises),
-        operation_timeout_ms=table.take(
+        draw=table.pop_optional("draw", _as_optional_parser(_parse_random_faults), None),
+        promises=table.pop_optional("promises", _parse_promises, defaults.promises),
+        operation_timeout_ms=table.pop_optional(
             "operation_timeout_ms", _integer_parser(10, 60_000), defaults.operation_timeout_ms
         ),
     )
-    table.end()
+    table.reject_unknown_entries()
     _check_targets(plan)
     return plan
 

@@ -19,7 +19,7 @@ from .random_faults import plan_from_seed
 from .run import run_plan
 
 RANDOM_PLANS_NAME: Final = "random"
-OPTIONS: Final[Mapping[str, str]] = {"appendonly": "yes", "cluster-durable": "yes"}
+DURABLE_SERVER_CONFIG: Final[Mapping[str, str]] = {"appendonly": "yes", "cluster-durable": "yes"}
 #: The fraction of keys for which the linearizability check may be inconclusive.
 INCONCLUSIVE_SHARE_MAX: Final = 0.01
 TABLE_HEADER: Final = (
@@ -100,7 +100,7 @@ def plan_for_scenario(fault: str) -> Plan:
         duration_s=_DURATION_S,
         primaries=1,
         replicas=2,
-        options=OPTIONS,
+        options=DURABLE_SERVER_CONFIG,
         workloads=_WORKLOADS,
         faults=faults,
         promises=_PROMISES,
@@ -109,7 +109,12 @@ def plan_for_scenario(fault: str) -> Plan:
 
 def random_plan(seed: int) -> Plan:
     """Return a random plan. Even seeds use one replica per primary, and therefore witnesses."""
-    return evolve(plan_from_seed(seed), replicas=1 + seed % 2, options=OPTIONS, promises=_PROMISES)
+    return evolve(
+        plan_from_seed(seed),
+        replicas=1 + seed % 2,
+        options=DURABLE_SERVER_CONFIG,
+        promises=_PROMISES,
+    )
 
 
 def estimate_duration_s(names: Sequence[str], rounds: int, random_plan_count: int) -> float:
@@ -121,7 +126,7 @@ def estimate_duration_s(names: Sequence[str], rounds: int, random_plan_count: in
     )
 
 
-def run_all(
+def run_scenarios(
     names: Sequence[str],
     rounds: int,
     random_plan_count: int,
@@ -132,15 +137,19 @@ def run_all(
     own = [
         evolve(plan_for_scenario(name), seed=seed) for name in names if name != RANDOM_PLANS_NAME
     ]
-    yield from compare(own, [CLUSTRIO_SERVER_NAME], rounds, directory, _run_with_defaults)
+    yield from compare(own, [CLUSTRIO_SERVER_NAME], rounds, directory, _run_without_test_presets)
     if RANDOM_PLANS_NAME in names:
         for number in range(seed, seed + random_plan_count):
             yield from compare(
-                [random_plan(number)], [CLUSTRIO_SERVER_NAME], 1, directory, _run_with_defaults
+                [random_plan(number)],
+                [CLUSTRIO_SERVER_NAME],
+                1,
+                directory,
+                _run_without_test_presets,
             )
 
 
-def _run_with_defaults(plan: Plan, server: str, logs: Path | None) -> History:
+def _run_without_test_presets(plan: Plan, server: str, logs: Path | None) -> History:
     """Run without test presets, since the guarantee must hold with default settings."""
     return run_plan(plan, logs=logs, presets=False)
 
@@ -184,10 +193,10 @@ def totals_by_scenario(outcomes: Iterable[RunOutcome]) -> list[ScenarioTotals]:
         groups.setdefault(
             each.plan if each.plan in FAULT_SCENARIOS else RANDOM_PLANS_NAME, []
         ).append(each)
-    return [_sum_runs(name, runs) for name, runs in groups.items()]
+    return [_total_scenario_runs(name, runs) for name, runs in groups.items()]
 
 
-def _sum_runs(name: str, runs: Sequence[RunOutcome]) -> ScenarioTotals:
+def _total_scenario_runs(name: str, runs: Sequence[RunOutcome]) -> ScenarioTotals:
     stats = [run.verdict.stats for run in runs if run.verdict is not None]
     return ScenarioTotals(
         name=name,

@@ -9,14 +9,16 @@ import attrs
 from .checkers.availability import AvailabilityGap
 from .history import FaultSpan, History, node_name, plan_to_dict
 from .plan import Plan
-from .targets import CLIENTS_INDEX
+from .targets import CLIENTS_PSEUDO_NODE_INDEX
 from .verdict import RunStats, Verdict
 
 LISTED_FINDINGS_MAX: Final = 12
 
 
 def format_node_names(nodes: Iterable[int]) -> str:
-    return ", ".join("clients" if node == CLIENTS_INDEX else node_name(node) for node in nodes)
+    return ", ".join(
+        "clients" if node == CLIENTS_PSEUDO_NODE_INDEX else node_name(node) for node in nodes
+    )
 
 
 def abbreviate_node_names(nodes: Sequence[int], node_count: int) -> str:
@@ -42,7 +44,7 @@ def describe_fault(fault: FaultSpan) -> str:
     return f"{description} ({fault.note})" if fault.note else description
 
 
-def seconds(values: Iterable[float]) -> str:
+def format_seconds_list(values: Iterable[float]) -> str:
     return ", ".join(f"{value:.2f}" for value in values) or "–"
 
 
@@ -52,7 +54,7 @@ def headline(verdict: Verdict) -> str:
     longest_s = max((end_ms - start_ms for start_ms, end_ms in outages), default=0.0) / 1000
     stats = verdict.stats
     if outages:
-        often = _FREQUENCY_LABELS.get(len(outages), f"{len(outages)} times")
+        often = _ONCE_TWICE_LABELS.get(len(outages), f"{len(outages)} times")
         noticed = f"Some keys were unavailable {often}, for {longest_s:.1f} s"
         noticed += "" if len(outages) == 1 else " at most"
     elif stats.refused_operations or stats.unknown_outcomes:
@@ -76,7 +78,7 @@ def headline(verdict: Verdict) -> str:
     return f"{noticed}. {lost}, as asynchronous replication allows."
 
 
-_FREQUENCY_LABELS: Final = {1: "once", 2: "twice"}
+_ONCE_TWICE_LABELS: Final = {1: "once", 2: "twice"}
 
 
 def _outages(gaps: Iterable[AvailabilityGap]) -> list[tuple[float, float]]:
@@ -113,7 +115,7 @@ def stats_rows(stats: RunStats) -> list[tuple[str, str, str]]:
         ("unavailable", f"{stats.unavailable_s:.2f} s",
          f"in total for the worst shard; {stats.unavailable_mean_s:.2f} s on "
          f"average, {stats.longest_gap_s:.2f} s longest outage"),
-        ("failovers", f"{seconds(stats.failover_s)} s" if stats.failover_s else "none",
+        ("failovers", f"{format_seconds_list(stats.failover_s)} s" if stats.failover_s else "none",
          "from the fault to the first write on the new primary"),
         ("split brain", f"{stats.split_brain_s:.2f} s", "two nodes claimed and served a slot"),
         ("agreement", converged, "after the last fault, until all nodes saw the same cluster"),

@@ -21,11 +21,11 @@ from ...local.cluster import LocalCluster
 from ...local.errors import LocalServerError, WaitTimeoutError
 from ...local.internal_options import InternalOptions
 from ...local.node import Node
-from .client import ask
+from .client import query_node
 from .companion import UserProgram
 from .fault_runner import FaultRunner, Undo
 from .history import History
-from .load import Load, NodeAddresses, read_final_values
+from .load import LoadGenerator, NodeAddresses, read_final_values
 from .plan import Plan, with_node_timeout
 from .random_faults import expand_random_faults
 from .recorder import HistoryRecorder
@@ -96,7 +96,7 @@ def _save_logs(cluster: LocalCluster, directory: Path) -> None:
         (directory / f"node-{node.number}.log").write_text(node.log(), encoding="utf-8")
 
 
-def _direct_address(node: Node) -> Address:
+def _unproxied_address(node: Node) -> Address:
     reply = node.call("CONFIG", "GET", "port")
     if not isinstance(reply, list) or not isinstance(reply[1], bytes):
         raise LocalServerError(f"{node} did not report its port: {reply!r}")
@@ -111,11 +111,11 @@ def _run_on_cluster(
     on_fault_ended: Callable[[], None],
 ) -> History:
     addresses = [Address(node.host, node.port) for node in cluster.nodes]
-    node_addresses = NodeAddresses(addresses, [_direct_address(node) for node in cluster.nodes])
+    node_addresses = NodeAddresses(addresses, [_unproxied_address(node) for node in cluster.nodes])
     history = History(plan, label, len(cluster.nodes), [*map(str, node_addresses.addresses)])
     recorder = HistoryRecorder(history, node_addresses.addresses)
-    load = Load(plan, node_addresses, recorder)
-    fault_runner = FaultRunner(plan, cluster, recorder, lambda: _hot_slots(load))
+    load = LoadGenerator(plan, node_addresses, recorder)
+    fault_runner = FaultRunner(plan, cluster, recorder, lambda: _workload_slots(load))
     with _running_load(load, history, recorder, progress):
         _inject_faults(plan, fault_runner, recorder, progress, on_fault_ended)
         progress(f"{recorder.now_ms() / 1000:6.1f} s  repairing the cluster")
@@ -131,7 +131,7 @@ def _run_on_cluster(
 
 @contextmanager
 def _running_load(
-    load: Load, history: History, recorder: HistoryRecorder, progress: ProgressCallback
+    load: LoadGenerator, history: History, recorder: HistoryRecorder, progress: ProgressCallback
 ) -> Iterator[None]:
     """Run the load during the block, and wait for its last requests."""
     load.start()
@@ -145,7 +145,7 @@ def _running_load(
     progress(f"{recorder.now_ms() / 1000:6.1f} s  checking the data")
 
 
-def _hot_slots(load: Load) -> list[int]:
+def _workload_slots(load: LoadGenerator) -> list[int]:
     names = [name for workload in load.workloads for name in list(workload.key_names)]
     return [key_slot(name.encode()) for name in names]
 
@@ -166,7 +166,7 @@ def _inject_faults(
 
     for fault in plan.faults:
         label = f"{fault.kind} {', '.join(fault.targets)}".strip()
-        at(fault.at_s, label, lambda fault=fault: fault_runner.begin(fault))  # type: ignore[misc]
+        at(fault.at_s, label, lambda fault=fault: fault_runner.start_offset(fault))  # type: ignore[misc]
     ends: dict[int, float] = {}
     for number, fault in enumerate(plan.faults):
         last_s = plan.duration_s if fault.for_s is None else fault.at_s + fault.for_s
@@ -229,7 +229,7 @@ def run_on_addresses(
         [*map(str, node_addresses.addresses)],
     )  # fmt: skip
     recorder = HistoryRecorder(history, node_addresses.addresses)
-    load = Load(plan, node_addresses, recorder)
+    load = LoadGenerator(plan, node_addresses, recorder)
     with _running_load(load, history, recorder, progress):
         _sleep_until(plan.duration_s, recorder)
     history.converged_ms = 0.0
@@ -238,7 +238,7 @@ def run_on_addresses(
 
 
 async def _find_nodes(address: Address) -> NodeAddresses:
-    replies = await ask(address, [["CLUSTER", "NODES"]], 5.0)
+    replies = await query_node(address, [["CLUSTER", "NODES"]], 5.0)
     if not replies or not isinstance(replies[0], bytes):
         raise LocalServerError(f"no cluster answers at {address}")
     lines = parse_nodes(replies[0].decode(), address.host)

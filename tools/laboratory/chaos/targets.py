@@ -7,7 +7,7 @@ from typing import Final, Protocol
 from .plan import BadPlanError, Plan
 
 #: Stands for the clients in lists of nodes.
-CLIENTS_INDEX: Final = -1
+CLIENTS_PSEUDO_NODE_INDEX: Final = -1
 
 
 class Roles(Protocol):
@@ -26,7 +26,9 @@ def resolve_targets(
     rng: random.Random,
     without: Sequence[int] = (),
 ) -> list[int]:
-    """Resolve targets to node indexes or `CLIENTS_INDEX`. "others" means all except `without`."""
+    """Resolve targets to node indexes or `CLIENTS_PSEUDO_NODE_INDEX`. "others" means all except
+    `without`.
+    """
     found: list[int] = []
     for selector in selectors:
         for node in _resolve_target(selector, plan, roles, rng, without):
@@ -54,7 +56,7 @@ def _resolve_target(
         case "others":
             return [node for node in every_node if node not in without]
         case "clients":
-            return [CLIENTS_INDEX]
+            return [CLIENTS_PSEUDO_NODE_INDEX]
         case "primaries":
             return [roles.primary_of_shard(shard) for shard in shards]
         case "replicas":
@@ -71,7 +73,7 @@ def _resolve_target(
             raise BadPlanError(f"unknown target {selector!r}")
 
 
-def ring_cuts(nodes: Sequence[int]) -> list[tuple[int, int]]:
+def links_to_cut_for_ring(nodes: Sequence[int]) -> list[tuple[int, int]]:
     """Return the links to cut so that each node reaches a different majority."""
     count = len(nodes)
     # Half of the other nodes in a majority on either side, rounded up.

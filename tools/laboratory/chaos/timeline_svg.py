@@ -13,7 +13,16 @@ from ..timeline.nodes import STATE_STYLES
 from .checkers.availability import MIN_GAP_MS, probes_by_key
 from .checkers.loss_windows import LossWindows
 from .checkers.lost_writes import check_lost_writes
-from .history import OK, OUTCOME_FAIL, PROBE, FaultSpan, History, Operation, ViewSpan, node_name
+from .history import (
+    OUTCOME_FAIL,
+    OUTCOME_OK,
+    PROBE_WORKLOAD,
+    FaultSpan,
+    History,
+    NodeViewSpan,
+    Operation,
+    node_name,
+)
 from .report import abbreviate_node_names, describe_fault
 
 _CHART_HEIGHT: Final = 64
@@ -30,26 +39,26 @@ def draw_timeline(history: History, width: int, end_ms: float | None = None) -> 
     """Draw the whole timeline as SVG."""
     canvas = Canvas(width, 34 if width < 600 else 54, end_ms or timeline_end_ms(history))
     shade = draw_faults(
-        canvas, [_timeline_fault(each, history.node_count) for each in history.faults]
+        canvas, [_to_timeline_fault(each, history.node_count) for each in history.faults]
     )
-    canvas.heading("nodes")
+    canvas.add_heading("nodes")
     for node in range(history.node_count):
-        canvas.row(node_name(node), node_bars(history, node))
-    canvas.heading("nodes that accepted writes")
+        canvas.add_row(node_name(node), node_state_bars(history, node))
+    canvas.add_heading("nodes that accepted writes")
     shards = sorted(probes_by_key(history).items(), key=lambda shard: shard[1][0].slot)
     for number, (key, probes) in enumerate(shards, 1):
         name = f"s{number}" if width < 600 else f"shard {number}"
-        canvas.row(name, owner_bars(key, probes))
+        canvas.add_row(name, shard_owner_bars(key, probes))
     _draw_losses(canvas, history)
-    operations = [each for each in history.operations if each.workload != PROBE]
+    operations = [each for each in history.operations if each.workload != PROBE_WORKLOAD]
     _draw_request_rates(canvas, operations)
     _draw_latency(canvas, operations)
     shade()
-    canvas.axis()
-    return canvas.svg("Timeline. " + "; ".join(map(describe_fault, history.faults)))
+    canvas.draw_time_axis()
+    return canvas.to_svg("Timeline. " + "; ".join(map(describe_fault, history.faults)))
 
 
-def _timeline_fault(fault: FaultSpan, node_count: int) -> Fault:
+def _to_timeline_fault(fault: FaultSpan, node_count: int) -> Fault:
     full, nodes = describe_fault(fault), abbreviate_node_names(fault.nodes, node_count)
     short = f"{fault.kind} {nodes}".strip()
     names = (full, full.partition(" (")[0], short, fault.kind)
@@ -59,7 +68,7 @@ def _timeline_fault(fault: FaultSpan, node_count: int) -> Fault:
 # ---- nodes and shards ----------------------------------------------------------------------------
 
 
-def display_state_of(view: ViewSpan, faults: Iterable[FaultSpan]) -> str:
+def display_state_of(view: NodeViewSpan, faults: Iterable[FaultSpan]) -> str:
     """Return the key in `STATE_STYLES` that determines how a view is drawn."""
     if view.role == "":
         middle_ms = (view.start_ms + view.end_ms) / 2
@@ -77,7 +86,7 @@ def display_state_of(view: ViewSpan, faults: Iterable[FaultSpan]) -> str:
     return "primary" if view.is_ok else "closed"
 
 
-def node_bars(history: History, node: int) -> list[Bar]:
+def node_state_bars(history: History, node: int) -> list[Bar]:
     """Return bars for a node's states, closing the short gaps between polls."""
     views = sorted(
         (view for view in history.views if view.node == node), key=lambda view: view.start_ms
@@ -95,12 +104,12 @@ def node_bars(history: History, node: int) -> list[Bar]:
     return bars
 
 
-def owner_bars(key: str, probes: Sequence[Operation]) -> list[Bar]:
+def shard_owner_bars(key: str, probes: Sequence[Operation]) -> list[Bar]:
     """Return bars for the nodes that acknowledged writes to a key, with gaps for outages."""
     bars: list[Bar] = []
     last: Operation | None = None
     for probe in probes:
-        if probe.outcome != OK:
+        if probe.outcome != OUTCOME_OK:
             continue
         is_same = (
             last is not None
@@ -126,19 +135,21 @@ def _draw_losses(canvas: Canvas, history: History) -> None:
             loss.operation.end_ms,
             "signal",
             str(loss),
-            THIN_BAR_HEIGHT if loss.window is not None else BAR_HEIGHT,
+            THIN_BAR_HEIGHT if loss.excusing_window is not None else BAR_HEIGHT,
         )
         for loss in losses
     ]
-    canvas.heading(f"lost writes: {len(losses)}")
-    canvas.row("", bars)
+    canvas.add_heading(f"lost writes: {len(losses)}")
+    canvas.add_row("", bars)
 
 
 # ---- charts --------------------------------------------------------------------------------------
 
 
-def _buckets(canvas: Canvas, operations: Iterable[Operation]) -> list[list[Operation]]:
-    count = max(int((canvas.width - canvas.left) / _BUCKET_WIDTH), 1)
+def _bucket_operations_by_time(
+    canvas: Canvas, operations: Iterable[Operation]
+) -> list[list[Operation]]:
+    count = max(int((canvas.width - canvas.left_margin) / _BUCKET_WIDTH), 1)
     buckets: list[list[Operation]] = [[] for _ in range(count)]
     for each in operations:
         buckets[min(int(each.end_ms / canvas.end_ms * count), count - 1)].append(each)
@@ -147,16 +158,16 @@ def _buckets(canvas: Canvas, operations: Iterable[Operation]) -> list[list[Opera
 
 def _draw_request_rates(canvas: Canvas, operations: Sequence[Operation]) -> None:
     """Draw the number of requests by outcome."""
-    buckets = _buckets(canvas, operations)
+    buckets = _bucket_operations_by_time(canvas, operations)
     most = max(map(len, buckets), default=0) or 1
     step_ms = canvas.end_ms / len(buckets)
-    canvas.heading("requests per second")
-    canvas.top += 4
-    base = canvas.top + _CHART_HEIGHT
-    canvas.level(canvas.top, f"{most / step_ms * 1000:.0f}")
-    canvas.level(base, "0")
+    canvas.add_heading("requests per second")
+    canvas.next_row_y += 4
+    base = canvas.next_row_y + _CHART_HEIGHT
+    canvas.draw_horizontal_line(canvas.next_row_y, f"{most / step_ms * 1000:.0f}")
+    canvas.draw_horizontal_line(base, "0")
     styles = (
-        (OK, "soft", "answered"),
+        (OUTCOME_OK, "soft", "answered"),
         (OUTCOME_FAIL, "hatched", "refused"),
         (None, "signal", "unclear"),
     )
@@ -165,7 +176,9 @@ def _draw_request_rates(canvas: Canvas, operations: Sequence[Operation]) -> None
         for outcome, style, label in styles:
             # Without a reply or an error, the outcome of a request is unknown.
             count = sum(
-                each.outcome == outcome if outcome else each.outcome not in (OK, OUTCOME_FAIL)
+                each.outcome == outcome
+                if outcome
+                else each.outcome not in (OUTCOME_OK, OUTCOME_FAIL)
                 for each in bucket
             )
             if count:
@@ -173,33 +186,35 @@ def _draw_request_rates(canvas: Canvas, operations: Sequence[Operation]) -> None
                 y -= height
                 title = f"{count} {label}"
                 bar = Bar(index * step_ms, (index + 1) * step_ms, style, title, height)
-                canvas.bar(bar, y)
-    canvas.top = base + 4
+                canvas.draw_bar(bar, y)
+    canvas.next_row_y = base + 4
 
 
 def _draw_latency(canvas: Canvas, operations: Sequence[Operation]) -> None:
     """Draw the median and the 99th percentile of response times."""
-    buckets = _buckets(canvas, (each for each in operations if each.outcome == OK))
+    buckets = _bucket_operations_by_time(
+        canvas, (each for each in operations if each.outcome == OUTCOME_OK)
+    )
     step_ms = canvas.end_ms / len(buckets)
-    canvas.heading("latency in ms: median and 99th percentile (dashed)")
-    canvas.top += 4
-    top, low, high = canvas.top, log10(_LATENCY_RANGE_MS[0]), log10(_LATENCY_RANGE_MS[1])
+    canvas.add_heading("latency in ms: median and 99th percentile (dashed)")
+    canvas.next_row_y += 4
+    top, low, high = canvas.next_row_y, log10(_LATENCY_RANGE_MS[0]), log10(_LATENCY_RANGE_MS[1])
 
     def height(latency_ms: float) -> float:
         bounded = min(max(latency_ms, _LATENCY_RANGE_MS[0]), _LATENCY_RANGE_MS[1])
         return top + _CHART_HEIGHT * (1 - (log10(bounded) - low) / (high - low))
 
     for level in (0.1, 1, 10, 100, 1000):
-        canvas.level(height(level), f"{level:g}")
+        canvas.draw_horizontal_line(height(level), f"{level:g}")
     for share, style in ((0.99, "quiet"), (0.5, "")):
         points: list[tuple[float, float]] = []
         for index, bucket in enumerate([*buckets, []]):
             if not bucket:
                 if len(points) > 1:
-                    canvas.curve(points, style)
+                    canvas.draw_curve(points, style)
                 points = []
                 continue
             ordered = sorted(each.end_ms - each.start_ms for each in bucket)
             latency_ms = ordered[min(int(len(ordered) * share), len(ordered) - 1)]
-            points.append((canvas.x((index + 0.5) * step_ms), height(latency_ms)))
-    canvas.top = top + _CHART_HEIGHT + 4
+            points.append((canvas.x_for_time((index + 0.5) * step_ms), height(latency_ms)))
+    canvas.next_row_y = top + _CHART_HEIGHT + 4

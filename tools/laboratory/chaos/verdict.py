@@ -12,8 +12,8 @@ from .checkers.availability import (
     count_owner_changes,
     find_failovers,
     find_gaps,
+    find_split_brains,
     late_minority_writes,
-    split_brains,
     total_duration_s,
 )
 from .checkers.base import Finding
@@ -22,7 +22,7 @@ from .checkers.linearizable import SearchResult, check_linearizability
 from .checkers.loss_windows import LossWindows
 from .checkers.lost_writes import LostWritesResult, check_lost_writes, count_outcomes
 from .checkers.reads import check_reads
-from .history import INFO, OK, OUTCOME_FAIL, History
+from .history import OUTCOME_FAIL, OUTCOME_OK, OUTCOME_UNKNOWN, History
 from .plan import Promises
 
 EXIT_OK: Final = 0
@@ -86,37 +86,37 @@ class Verdict:
         return {"has_passed": self.has_passed, **attrs.asdict(self)}
 
 
-def judge(history: History) -> Verdict:
+def evaluate_history(history: History) -> Verdict:
     """Run all checkers."""
     windows = LossWindows(history)
     losses = check_lost_writes(history, windows)
     reads = check_reads(history, windows, losses)
     search_results = check_linearizability(history)
     gaps, failovers = find_gaps(history), find_failovers(history)
-    split_brain_periods = split_brains(history)
+    split_brain_periods = find_split_brains(history)
     by_slot: dict[int, float] = {}
     for gap in gaps:
-        by_slot[gap.slot] = by_slot.get(gap.slot, 0.0) + gap.seconds
+        by_slot[gap.slot] = by_slot.get(gap.slot, 0.0) + gap.duration_s
     counts = count_outcomes(history)
     stats = RunStats(
         operations=sum(counts.values()),
         refused_operations=counts.get(OUTCOME_FAIL, 0),
-        unknown_outcomes=counts.get(INFO, 0),
-        acknowledged_writes=losses.acknowledged,
+        unknown_outcomes=counts.get(OUTCOME_UNKNOWN, 0),
+        acknowledged_writes=losses.acknowledged_count,
         lost_writes=len(losses.losses),
         lost_unexplained=losses.unexcused_count,
         lost_after_wait=losses.lost_after_wait_count,
         unreadable_keys=losses.unreadable_keys,
-        stale_reads=reads.stale,
+        stale_reads=reads.stale_count,
         stale_unexplained=reads.stale_unexplained,
-        dirty_reads=reads.dirty,
+        dirty_reads=reads.dirty_count,
         split_brain_s=round(
             total_duration_s((start, end) for start, end, _, _ in split_brain_periods), 2
         ),
         unavailable_s=round(max(by_slot.values(), default=0.0), 2),
         unavailable_mean_s=round(sum(by_slot.values()) / max(history.plan.primaries, 1), 2),
-        longest_gap_s=round(max((gap.seconds for gap in gaps), default=0.0), 2),
-        failover_s=tuple(round(each.seconds, 2) for each in failovers),
+        longest_gap_s=round(max((gap.duration_s for gap in gaps), default=0.0), 2),
+        failover_s=tuple(round(each.duration_s, 2) for each in failovers),
         owner_changes=count_owner_changes(history),
         not_linearizable_keys=sum(
             each is SearchResult.NOT_LINEARIZABLE for each in search_results.values()
@@ -174,6 +174,6 @@ def _exceeded_limit_findings(promises: Promises, stats: RunStats) -> list[Findin
 
 def _no_acknowledged_writes_findings(history: History, losses: LostWritesResult) -> list[Finding]:
     """Report a run without acknowledged writes, since it proves nothing."""
-    if any(each.outcome == OK for each in history.operations) and losses.acknowledged:
+    if any(each.outcome == OUTCOME_OK for each in history.operations) and losses.acknowledged_count:
         return []
     return [Finding("load", True, "no writes were acknowledged")]

@@ -12,7 +12,7 @@ from attrs import define, frozen
 
 from ...common.wire import Reply
 from .client import Command
-from .history import READ, WRITE, Value
+from .history import ACTION_READ, ACTION_WRITE, OperationValue
 from .plan import WorkloadPlan
 
 COUNTER_WORKLOAD: Final = "counter"
@@ -24,25 +24,25 @@ class WorkloadRequest:
 
     action: str
     key: str
-    value: Value
+    value: OperationValue
     commands: Sequence[Command]
 
 
-class Counter:
+class UniqueElementGenerator:
     """Generates the unique elements of a run."""
 
     def __init__(self) -> None:
-        self._last = 0
+        self._last_element = 0
 
     def next(self) -> int:
-        self._last += 1
-        return self._last
+        self._last_element += 1
+        return self._last_element
 
 
 @define
 class _Key:
     name: str
-    writes: int = 0
+    write_count: int = 0
 
 
 def transaction_keys(key: str) -> tuple[str, str]:
@@ -76,7 +76,7 @@ def read_commands(kind: str, key: str) -> Sequence[Command]:
     return table[kind]
 
 
-def parse_value_untrusted(reply: Reply) -> Value:
+def parse_value_untrusted(reply: Reply) -> OperationValue:
     """Convert a reply to numbers and lists; anything else becomes -1, which is never written."""
     if reply is None or isinstance(reply, int):
         return reply
@@ -87,7 +87,7 @@ def parse_value_untrusted(reply: Reply) -> Value:
     return -1
 
 
-def value_from_replies(kind: str, replies: Sequence[Reply]) -> Value:
+def value_from_replies(kind: str, replies: Sequence[Reply]) -> OperationValue:
     """Extract the value from the replies to a read. Sets are sorted."""
     value = parse_value_untrusted(replies[-1])
     if kind == "set" and isinstance(value, list):
@@ -98,28 +98,32 @@ def value_from_replies(kind: str, replies: Sequence[Reply]) -> Value:
 class Workload:
     """The requests of one workload; its clients share the keys."""
 
-    def __init__(self, number: int, plan: WorkloadPlan, elements: Counter, seed: str) -> None:
+    def __init__(
+        self, number: int, plan: WorkloadPlan, elements: UniqueElementGenerator, seed: str
+    ) -> None:
         self.plan = plan
         #: Distinguishes workloads of the same kind.
         self.name = f"{plan.kind}-{number}"
-        self._elements = elements
+        self._element_generator = elements
         self._rng = random.Random(f"workload {seed} {number}")
         self._created_key_count = 0
-        self._keys = [self._new_key() for _ in range(plan.keys)]
-        self.key_names: list[str] = [key.name for key in self._keys]
+        self._active_keys = [self._new_key() for _ in range(plan.keys)]
+        self.key_names: list[str] = [key.name for key in self._active_keys]
 
     def _new_key(self) -> _Key:
         self._created_key_count += 1
         return _Key(f"{self.name}:{self._created_key_count}")
 
     def next_request(self) -> WorkloadRequest:
-        kind, index = self.plan.kind, self._rng.randrange(len(self._keys))
-        key = self._keys[index]
+        kind, index = self.plan.kind, self._rng.randrange(len(self._active_keys))
+        key = self._active_keys[index]
         if self._rng.random() < self.plan.read_share:
-            return WorkloadRequest(READ, key.name, None, read_commands(kind, key.name))
-        if key.writes >= self.plan.writes_per_key:
-            key = self._keys[index] = self._new_key()
+            return WorkloadRequest(ACTION_READ, key.name, None, read_commands(kind, key.name))
+        if key.write_count >= self.plan.writes_per_key:
+            key = self._active_keys[index] = self._new_key()
             self.key_names.append(key.name)
-        key.writes += 1
-        element = self._elements.next()
-        return WorkloadRequest(WRITE, key.name, element, write_commands(kind, key.name, element))
+        key.write_count += 1
+        element = self._element_generator.next()
+        return WorkloadRequest(
+            ACTION_WRITE, key.name, element, write_commands(kind, key.name, element)
+        )

@@ -9,14 +9,14 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from ...common.interrupts import interruptible
+from ...common.interrupts import iterate_interruptibly
 from ...common.parsing import Parser
 from ...local.errors import LocalServerError
 from ...local.remote import RemoteCluster
 from .requests import DEFAULT_SLOW_MS, NODE_ACTIONS
 
 #: Further actions besides `NODE_ACTIONS`.
-OTHER_ACTIONS: Final[Mapping[str, str]] = {
+CLUSTER_ACTION_DESCRIPTIONS: Final[Mapping[str, str]] = {
     "move": "move slots from one node to another",
     "add": "add a node and move a share of the slots to it",
     "inject-error": "make a node answer the next requests for a key with a redirect or an error",
@@ -24,33 +24,33 @@ OTHER_ACTIONS: Final[Mapping[str, str]] = {
 }
 
 
-def make_parser(verb: str) -> argparse.ArgumentParser:
-    description = NODE_ACTIONS.get(verb) or OTHER_ACTIONS[verb]
+def make_parser(subcommand: str) -> argparse.ArgumentParser:
+    description = NODE_ACTIONS.get(subcommand) or CLUSTER_ACTION_DESCRIPTIONS[subcommand]
     parser = Parser(
-        prog=f"clustrio {verb}", description=f"{description[0].upper()}{description[1:]}."
+        prog=f"clustrio {subcommand}", description=f"{description[0].upper()}{description[1:]}."
     )
     add = parser.add_argument
-    if verb in NODE_ACTIONS:
+    if subcommand in NODE_ACTIONS:
         add("node", type=int, help="node number, starting at 1")
-    if verb == "slow":
+    if subcommand == "slow":
         add("--ms", type=int, default=DEFAULT_SLOW_MS, help="default: %(default)s")
-    if verb == "move":
+    if subcommand == "move":
         add("source", type=int, help="node number of the source primary")
         add("target", type=int, help="node number of the target primary")
         add("count", type=int, help="number of slots to move")
-    if verb == "add":
+    if subcommand == "add":
         add(
             "--replica-of",
             type=int,
             metavar="NODE",
             help="add the node as a replica of this primary instead",
         )
-    if verb == "inject-error":
+    if subcommand == "inject-error":
         add("key")
         add("reply", help="TRYAGAIN, CLUSTERDOWN, LOADING, or a complete error message")
         add("--times", type=int, default=1, metavar="N", help="default: %(default)s")
         add("--command", metavar="NAME", help="only affect requests for this command")
-    if verb == "events":
+    if subcommand == "events":
         add(
             "--after",
             type=int,
@@ -80,8 +80,8 @@ def main(arguments: Sequence[str]) -> int:
     return 0
 
 
-def _execute_action(cluster: RemoteCluster, verb: str, options: argparse.Namespace) -> int:
-    match verb:
+def _execute_action(cluster: RemoteCluster, subcommand: str, options: argparse.Namespace) -> int:
+    match subcommand:
         case "slow":
             return cluster.slow(options.node, options.ms)
         case "move":
@@ -93,12 +93,12 @@ def _execute_action(cluster: RemoteCluster, verb: str, options: argparse.Namespa
                 options.reply, key=options.key, command=options.command, times=options.times
             )
         case _:
-            return cluster.send_action(f"/nodes/{options.node}/{verb}")
+            return cluster.send_action(f"/nodes/{options.node}/{subcommand}")
 
 
 def _print_events(cluster: RemoteCluster, after: int) -> int:
     try:
-        for event in interruptible(cluster.events(after)):
+        for event in iterate_interruptibly(cluster.events(after)):
             print(json.dumps(event), flush=True)
     except KeyboardInterrupt:
         return 0

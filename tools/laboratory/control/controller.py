@@ -48,7 +48,7 @@ _USE_JOIN_HINT: Final = "start it with 'clustrio up --join'"
 EventPublisher = Callable[[Callable[[EventLog, float], list[Event]]], int]
 
 
-class Throttle:
+class NodeThrottle:
     """Slows down a node by repeatedly pausing it."""
 
     def __init__(self, cluster: LocalCluster, node: Node, ms: int) -> None:
@@ -93,9 +93,9 @@ class Controller:
         )
         self._cluster = cluster
         self._event_log = event_log
-        self._publish = publish
-        self._faults: dict[int, str] = {}
-        self._throttles: dict[int, Throttle] = {}
+        self._publish_events = publish
+        self._fault_by_node: dict[int, str] = {}
+        self._throttles: dict[int, NodeThrottle] = {}
         self._lock = threading.Lock()
 
     def execute(self, action: Action) -> int:
@@ -114,7 +114,7 @@ class Controller:
                     case InjectReply():
                         return self._inject_reply(action)
                     case SetContinuousProbing():
-                        return self._publish(
+                        return self._publish_events(
                             lambda event_log, now: event_log.record_test_requests(
                                 now, is_on=action.is_on
                             )
@@ -136,14 +136,14 @@ class Controller:
     # --- one node ---------------------------------------------------------------------------
 
     def _apply_node_action(self, action: NodeAction) -> int:
-        node, number = self._node(action.number), action.number
-        fault = self._faults.get(number)
-        if action.verb == "wipe":
-            return self._wipe(node, fault)
+        node, number = self._node(action.node_number), action.node_number
+        fault = self._fault_by_node.get(number)
+        if action.kind == "wipe":
+            return self._wipe_node_data(node, fault)
         if self._event_log.fault_of(number) == "wipe":
             text = f"node {number} is empty and has not been assigned to a shard yet"
             raise HttpError(409, text, "run 'clustrio cluster shape' to see why")
-        match action.verb:
+        match action.kind:
             case "heal":
                 if fault is None:
                     raise HttpError(
@@ -154,7 +154,7 @@ class Controller:
                 if fault is not None:
                     self._heal(node, number, fault)
                     if fault == "kill":
-                        return self._publish(lambda event_log, now: [])
+                        return self._publish_events(lambda event_log, now: [])
                 self._inject_fault(node, NodeAction(number, "kill"))
                 return self._heal(node, number, "kill")
             case "failover":
@@ -165,12 +165,12 @@ class Controller:
         return self._inject_fault(node, action)
 
     def _inject_fault(self, node: Node, action: NodeAction) -> int:
-        number, fault = action.number, action.verb
-        more = {"ms": action.ms} if fault == "slow" else {}
-        seq = self._publish(
+        number, fault = action.node_number, action.kind
+        more = {"ms": action.slow_ms} if fault == "slow" else {}
+        seq = self._publish_events(
             lambda event_log, now: event_log.record_fault(now, number, fault, "you", more)
         )
-        self._faults[number] = fault
+        self._fault_by_node[number] = fault
         match fault:
             case "kill":
                 self._cluster.kill(node)
@@ -178,14 +178,14 @@ class Controller:
                 self._cluster.pause(node)
             case "isolate":
                 self._cluster.isolate(node)
-                _allow_replicas(node, is_allowed=False)
+                _set_replication_allowed(node, is_allowed=False)
             case "slow":
-                self._throttles[number] = Throttle(self._cluster, node, action.ms)
+                self._throttles[number] = NodeThrottle(self._cluster, node, action.slow_ms)
         return seq
 
     def _heal(self, node: Node, number: int, fault: str) -> int:
-        seq = self._publish(lambda event_log, now: event_log.record_repair(now, number))
-        del self._faults[number]
+        seq = self._publish_events(lambda event_log, now: event_log.record_repair(now, number))
+        del self._fault_by_node[number]
         match fault:
             case "kill":
                 self._cluster.restart(node)
@@ -194,11 +194,11 @@ class Controller:
             case "isolate":
                 others = [
                     self._cluster.nodes[other - 1]
-                    for other, its_fault in self._faults.items()
+                    for other, its_fault in self._fault_by_node.items()
                     if its_fault == "isolate"
                 ]
                 self._cluster.heal(node)
-                _allow_replicas(node, is_allowed=True)
+                _set_replication_allowed(node, is_allowed=True)
                 for other in others:
                     # The link between two isolated nodes belongs to both faults.
                     self._cluster.isolate(other)
@@ -206,18 +206,18 @@ class Controller:
                 self._throttles.pop(number).stop()
         return seq
 
-    def _wipe(self, node: Node, fault: str | None) -> int:
+    def _wipe_node_data(self, node: Node, fault: str | None) -> int:
         if not self._cluster.is_self_managed:
             raise HttpError(409, "a wiped node cannot rejoin this cluster", _USE_JOIN_HINT)
         number = node.number
         if fault in ("isolate", "slow"):
             self._heal(node, number, fault)
-        self._faults.pop(number, None)
-        seq = self._publish(
+        self._fault_by_node.pop(number, None)
+        seq = self._publish_events(
             lambda event_log, now: event_log.record_fault(now, number, "wipe", "you", {})
         )
         self._cluster.wipe(node, wait=False)
-        self._publish(
+        self._publish_events(
             lambda event_log, now: event_log.record_empty_restart(now, number, node.node_id)
         )
         return seq
@@ -232,8 +232,10 @@ class Controller:
                 raise HttpError(409, f"node {number} has no replica that could take over", hint)
             primary, number = number, replicas[0]
             node = self._node(number)
-        seq = self._publish(lambda event_log, now: event_log.record_manual_failover(now, number))
-        options = [] if primary not in self._faults else ["FORCE"]
+        seq = self._publish_events(
+            lambda event_log, now: event_log.record_manual_failover(now, number)
+        )
+        options = [] if primary not in self._fault_by_node else ["FORCE"]
         node.call("CLUSTER", "FAILOVER", *options)
         return seq
 
@@ -255,11 +257,11 @@ class Controller:
             hint = f"it serves {owned_slots.text() or 'none'}"
             raise HttpError(409, f"node {action.source} does not serve these slots", hint)
         for number in (action.source, action.target):
-            if self._faults.get(number, "slow") != "slow":
+            if self._fault_by_node.get(number, "slow") != "slow":
                 raise HttpError(
                     409, f"node {number} is not responding", f"run 'clustrio heal {number}' first"
                 )
-        seq = self._publish(
+        seq = self._publish_events(
             lambda event_log, now: event_log.record_migration_start(
                 now, action.source, action.target, len(slots)
             )
@@ -291,7 +293,7 @@ class Controller:
     def _report_error(self, text: str) -> None:
         # Ignore the error if the cluster is shutting down.
         with contextlib.suppress(trio.RunFinishedError, trio.Cancelled):
-            self._publish(lambda event_log, now: event_log.record_action_failure(now, text))
+            self._publish_events(lambda event_log, now: event_log.record_action_failure(now, text))
 
     def _add_node(self, action: AddNode) -> int:
         primary = action.replica_of
@@ -311,11 +313,15 @@ class Controller:
         self._on_nodes_changed()
         member = NewNode(node.node_id, node.address, None, SlotSet())
         if primary is not None:
-            seq = self._publish(lambda event_log, now: event_log.record_node_added(now, member, 0))
+            seq = self._publish_events(
+                lambda event_log, now: event_log.record_node_added(now, member, 0)
+            )
             node.call("CLUSTER", "REPLICATE", self._node(primary).call_str("CLUSTER", "MYID"))
             return seq
-        share = SLOT_COUNT // (len(self._event_log.owners) + 1)
-        seq = self._publish(lambda event_log, now: event_log.record_node_added(now, member, share))
+        share = SLOT_COUNT // (len(self._event_log.slot_owners) + 1)
+        seq = self._publish_events(
+            lambda event_log, now: event_log.record_node_added(now, member, share)
+        )
         self._run_admin_commands(["rebalance", node.address, "--use-empty-primaries", "--yes"])
         return seq
 
@@ -325,7 +331,9 @@ class Controller:
         node = self._cluster.add_node()
         self._on_nodes_changed()
         member = NewNode(node.node_id, node.address, None, SlotSet(), self._cluster.zone_of(node))
-        return self._publish(lambda event_log, now: event_log.record_node_added(now, member, 0))
+        return self._publish_events(
+            lambda event_log, now: event_log.record_node_added(now, member, 0)
+        )
 
     def _set_shape(self, action: SetShape) -> int:
         if not self._cluster.is_self_managed:
@@ -342,7 +350,7 @@ class Controller:
             raise HttpError(409, "no node is responding", "bring one back with 'clustrio heal'")
         node.call("CLUSTER", "SHAPE", action.shards, action.replicas)
         plan = parse_plan(node.call_list("CLUSTER", "PLAN"))
-        return self._publish(lambda event_log, now: event_log.record_plan(now, plan))
+        return self._publish_events(lambda event_log, now: event_log.record_plan(now, plan))
 
     @property
     def _max_nodes(self) -> int:
@@ -365,7 +373,7 @@ class Controller:
                 while len(nodes) < size:
                     self._start_unconfigured_node()
                 while len(nodes) > size and not plan.is_pending and self._is_spare(nodes[-1]):
-                    self._publish(lambda event_log, now: event_log.record_node_removed(now))
+                    self._publish_events(lambda event_log, now: event_log.record_node_removed(now))
                     self._cluster.remove_node()
                     self._on_nodes_changed()
             except (LocalServerError, CallError, OSError) as failure:
@@ -382,11 +390,11 @@ class Controller:
 
     def _inject_reply(self, action: InjectReply) -> int:
         self._cluster.inject_error(
-            action.reply, key=action.key, times=action.times, command=action.command
+            action.reply, key=action.key, times=action.repeat_count, command=action.command
         )
-        return self._publish(
+        return self._publish_events(
             lambda event_log, now: event_log.record_scripted_reply(
-                now, action.key, action.reply, action.times
+                now, action.key, action.reply, action.repeat_count
             )
         )
 
@@ -398,7 +406,7 @@ def _required_node_count(plan: ClusterPlanReply) -> int | None:
     return plan.shards * (plan.replicas + 1)
 
 
-def _allow_replicas(node: Node, *, is_allowed: bool) -> None:
+def _set_replication_allowed(node: Node, *, is_allowed: bool) -> None:
     """Allow or reject replication connections to a node, to complete its isolation.
 
     Replicas connect to the client port, which stays open, so the relay between the nodes can't cut

@@ -40,7 +40,7 @@ async def count_lost_writes(port: int, old_info: str, new_info: str) -> int:
             return 0
         while len(data) < missing_bytes:
             data += await _receive_chunk(stream)
-        return _count_writes(data[:missing_bytes])
+        return _count_write_commands(data[:missing_bytes])
     finally:
         await trio.aclose_forcefully(stream)
 
@@ -52,7 +52,7 @@ async def _receive_chunk(stream: trio.SocketStream) -> bytes:
     return bytes(data)
 
 
-def _count_writes(data: bytes) -> int:
+def _count_write_commands(data: bytes) -> int:
     reader = hiredis.Reader()
     reader.feed(data)
     count = 0

@@ -27,7 +27,7 @@ from .prober import (
     COUNTERS_COMMANDS,
     Prober,
     RequestCounters,
-    is_durable,
+    is_primary_durable,
     parse_counters,
     parse_hot_keys,
     parse_replica_lags,
@@ -39,19 +39,19 @@ _REORDER_BUFFER_S: Final = 0.015
 _READY_POLL_S: Final = 0.05
 _NODE_POLL_PERIOD_S: Final = 0.1
 #: Polling interval for the plan, keyed by whether the plan is pending.
-_PLAN_PERIODS_S: Final = {True: 0.15, False: 0.5}
-_LOAD_PERIOD_S: Final = 0.1
+_PLAN_POLL_S_BY_IS_PENDING: Final = {True: 0.15, False: 0.5}
+_LOAD_EVENT_PERIOD_S: Final = 0.1
 #: While the cluster is idle, only every fifth `load` event is emitted.
 _IDLE_LOAD_EVENT_STRIDE: Final = 5
 #: Time to poll the counters of all primaries once. A round takes longer in large clusters.
-_COUNTERS_PERIOD_S: Final = 1.0
-_COUNTERS_PAUSE_S: Final = 0.25
+_COUNTERS_POLL_ROUND_S: Final = 1.0
+_COUNTERS_POLL_PAUSE_S: Final = 0.25
 _QUERY_TIMEOUT_S: Final = 0.5
 _TASK_RESTART_DELAY_S: Final = 1.0
-_HEARTBEATS_MAX: Final = 20
+_SAMPLED_HEARTBEATS_MAX: Final = 20
 _HOT_KEYS_MAX: Final = 5
 #: Minimum share of all requests to the cluster for a key to count as hot.
-_HOT_SHARE_MIN: Final = 0.02
+_HOT_KEY_SHARE_MIN: Final = 0.02
 #: Minimum replication lag to report. A busy replica always lags slightly.
 _REPORTED_LAG_BYTES_MIN: Final = 100_000
 
@@ -66,16 +66,16 @@ class ClusterObserver:
         self._started_s = started_s
         self._buffered_reports: list[EventReport] = []
         self._report_arrived = trio.Event()
-        self._counters = RequestCounters()
+        self._request_counters = RequestCounters()
         #: The increase in the counters during the last polling round, and that round's duration.
         self._counter_deltas = RequestCounters()
-        self._round_s = 1.0
+        self._poll_round_duration_s = 1.0
         self._replica_lag_bytes: dict[int, int] = {}
         self._hot_keys: list[tuple[str, float]] = []
         #: The primaries of durable shards.
         self._durable_primaries: set[int] = set()
         self._poller = Poller(_QUERY_TIMEOUT_S)
-        self.stream = EventStream(lambda: event_log.hello_event(self.now_ms()))
+        self.event_stream = EventStream(lambda: event_log.full_state_event(self.now_ms()))
 
     def now_ms(self) -> float:
         """Return the number of milliseconds since the event log started."""
@@ -83,7 +83,7 @@ class ClusterObserver:
 
     def publish(self, make_events: Callable[[EventLog, float], list[Event]]) -> int:
         """Publish the events returned by `tell` and return the last sequence number."""
-        return self.stream.add(make_events(self._event_log, self.now_ms()))
+        return self.event_stream.add(make_events(self._event_log, self.now_ms()))
 
     async def run(self, provision_nodes: Callable[[ClusterPlanReply], None]) -> None:
         """Run until cancelled, calling `provision_nodes` with each plan in a worker thread."""
@@ -137,7 +137,7 @@ class ClusterObserver:
                     self._flush_buffered_reports()
 
     async def _receive_node_reports(self, reports: ReportSocket, node: trio.SocketStream) -> None:
-        reader = reports.reader()
+        reader = reports.new_reader()
         # A killed node may reset its connection, and a stranger doesn't know the secret.
         with contextlib.suppress(trio.BrokenResourceError, ValueError):
             async for data in node:
@@ -158,7 +158,7 @@ class ClusterObserver:
             return
         events = self._event_log.handle_report(t, report.node_id, report.kind, report.fields)
         if events:
-            self.stream.add(events)
+            self.event_stream.add(events)
 
     # --- polling nodes ----------------------------------------------------------------------------
 
@@ -174,15 +174,15 @@ class ClusterObserver:
 
     async def _poll_plan(self, provision_nodes: Callable[[ClusterPlanReply], None]) -> None:
         while True:
-            if (plan := await self._maybe_plan()) is not None:
+            if (plan := await self._query_cluster_plan()) is not None:
                 if events := self._event_log.record_plan(self.now_ms(), plan):
-                    self.stream.add(events)
+                    self.event_stream.add(events)
                 # Prefer the event log's plan, which has the newer shape if the polled node is
                 # stale.
                 await trio.to_thread.run_sync(provision_nodes, self._event_log.plan or plan)
-            await trio.sleep(_PLAN_PERIODS_S[plan is None or plan.is_pending])
+            await trio.sleep(_PLAN_POLL_S_BY_IS_PENDING[plan is None or plan.is_pending])
 
-    async def _maybe_plan(self) -> ClusterPlanReply | None:
+    async def _query_cluster_plan(self) -> ClusterPlanReply | None:
         """Return the plan of the first cluster member, falling back to that of any node."""
         unconfigured_plan = None
         for number in self._event_log.queryable_nodes:
@@ -206,19 +206,19 @@ class ClusterObserver:
         for node_id, kind, fields in reports_from_cluster_nodes(text):
             events = self._event_log.handle_report(self.now_ms(), node_id, kind, fields)
             if events:
-                self.stream.add(events)
+                self.event_stream.add(events)
 
     async def _report_synced_nodes(self) -> None:
         """Emit an event when a node is back in sync after recovering or changing its role."""
         while True:
             if not self._event_log.syncing_nodes:
-                await self.stream.wait(self.stream.last_sequence_number)
+                await self.event_stream.wait_for_event_after(self.event_stream.last_sequence_number)
             for number in self._event_log.syncing_nodes:
-                if await self._is_ready(number):
-                    self.stream.add(self._event_log.record_in_sync(self.now_ms(), number))
+                if await self._is_node_in_sync(number):
+                    self.event_stream.add(self._event_log.record_in_sync(self.now_ms(), number))
             await trio.sleep(_READY_POLL_S)
 
-    async def _is_ready(self, number: int) -> bool:
+    async def _is_node_in_sync(self, number: int) -> bool:
         if self._event_log.is_replaced(number):
             # The node may have been killed before it could report its demotion to replica.
             await self._poll_cluster_nodes(number)
@@ -231,7 +231,7 @@ class ClusterObserver:
         """Report how many writes an isolated primary will lose when it rejoins."""
         while True:
             if not self._event_log.isolated_primaries:
-                await self.stream.wait(self.stream.last_sequence_number)
+                await self.event_stream.wait_for_event_after(self.event_stream.last_sequence_number)
             for number, successor in self._event_log.isolated_primaries:
                 # PSYNC is disabled on this node (see `controller.py`), but `count_lost_writes`
                 # needs it. Enabling it is safe because the node has no replicas now.
@@ -246,15 +246,17 @@ class ClusterObserver:
                     contextlib.suppress(OSError, trio.BrokenResourceError),
                 ):
                     count = await count_lost_writes(self._cluster.nodes[number - 1].port, old, new)
-                self.stream.add(self._event_log.record_lost_writes(self.now_ms(), number, count))
+                self.event_stream.add(
+                    self._event_log.record_lost_writes(self.now_ms(), number, count)
+                )
             await trio.sleep(_READY_POLL_S)
 
     # --- load -------------------------------------------------------------------------------
 
     async def _probe_when_page_opens(self) -> None:
         while True:
-            await trio.sleep(_LOAD_PERIOD_S)
-            if self.stream.reader_count:
+            await trio.sleep(_LOAD_EVENT_PERIOD_S)
+            if self.event_stream.reader_count:
                 await self._run_prober()
 
     async def _run_prober(self) -> None:
@@ -264,40 +266,42 @@ class ClusterObserver:
             nursery.start_soon(prober.run)
             nursery.start_soon(self._poll_counters)
             last = turn = 0
-            while self.stream.reader_count:
-                await trio.sleep(_LOAD_PERIOD_S)
+            while self.event_stream.reader_count:
+                await trio.sleep(_LOAD_EVENT_PERIOD_S)
                 turn += 1
                 if (
-                    self.stream.last_sequence_number != last
+                    self.event_stream.last_sequence_number != last
                     or self._event_log.is_sending_test_requests
                 ):
-                    prober.speed_up()
+                    prober.use_active_rate()
                 if turn % _IDLE_LOAD_EVENT_STRIDE and prober.is_idle:
                     continue
-                last = self.stream.add([{**self._load_event(), **prober.report()}])
+                last = self.event_stream.add(
+                    [{**self._build_traffic_event(), **prober.take_stats_event()}]
+                )
             nursery.cancel_scope.cancel()
 
-    def _load_event(self) -> Event:
+    def _build_traffic_event(self) -> Event:
         deltas = self._counter_deltas
         reads = deltas.hits + deltas.misses
         return {
             "t": round(self.now_ms(), 1),
             "what": "load",
-            "requests": round(deltas.requests / self._round_s),
+            "requests": round(deltas.requests / self._poll_round_duration_s),
             "hits": round(deltas.hits / reads, 3) if reads else None,
-            "keys": self._counters.keys,
+            "keys": self._request_counters.key_count,
             "hot": self._hot_keys,
             "behind": self._replica_lag_bytes,
             "durable": sorted(self._durable_primaries),
-            "beats": self._heartbeats(),
+            "beats": self._sample_heartbeats(),
         }
 
-    def _heartbeats(self) -> list[list[int]]:
+    def _sample_heartbeats(self) -> list[list[int]]:
         """Return a sample of recent cluster bus packets as [sender, receiver] pairs."""
         packets = self._cluster.relay.recent_packets
         pairs = [[source + 1, target + 1] for source, target in list(packets)]
         packets.clear()
-        return [pair for pair in pairs if min(pair) > 0][-_HEARTBEATS_MAX:]
+        return [pair for pair in pairs if min(pair) > 0][-_SAMPLED_HEARTBEATS_MAX:]
 
     async def _poll_counters(self) -> None:
         """Poll the primaries for statistics about requests from the user's clients."""
@@ -307,7 +311,7 @@ class ClusterObserver:
             now: dict[int, RequestCounters] = {}
             lag_bytes: dict[int, int] = {}
             hot: dict[int, list[tuple[str, float]]] = {}
-            owners = self._event_log.owners
+            owners = self._event_log.slot_owners
             for number in owners:
                 text = await self._query_text(number, *COUNTERS_COMMANDS)
                 if text:
@@ -316,19 +320,19 @@ class ClusterObserver:
                     hot[number] = parse_hot_keys(text)
                     (
                         self._durable_primaries.add
-                        if is_durable(text)
+                        if is_primary_durable(text)
                         else self._durable_primaries.discard
                     )(number)
-                await trio.sleep(max(_COUNTERS_PERIOD_S / len(owners), _COUNTERS_PAUSE_S))
+                await trio.sleep(max(_COUNTERS_POLL_ROUND_S / len(owners), _COUNTERS_POLL_PAUSE_S))
             self._replica_lag_bytes = {
                 node.number: lag_bytes[node.port]
                 for node in self._cluster.nodes
                 if lag_bytes.get(node.port, 0) >= _REPORTED_LAG_BYTES_MIN
             }
-            self._counters = sum(now.values(), RequestCounters())
+            self._request_counters = sum(now.values(), RequestCounters())
             rates = {number: now[number] - last[number] for number in now.keys() & last.keys()}
             self._counter_deltas = sum(rates.values(), RequestCounters())
-            self._round_s = trio.current_time() - started_s
+            self._poll_round_duration_s = trio.current_time() - started_s
             requests = max(1, self._counter_deltas.requests)
             keys = [
                 (key, round(share * rates[number].requests / requests, 3))
@@ -336,7 +340,9 @@ class ClusterObserver:
                 for key, share in hot[number]
             ]
             keys.sort(key=lambda pair: -pair[1])
-            self._hot_keys = [pair for pair in keys[:_HOT_KEYS_MAX] if pair[1] >= _HOT_SHARE_MIN]
+            self._hot_keys = [
+                pair for pair in keys[:_HOT_KEYS_MAX] if pair[1] >= _HOT_KEY_SHARE_MIN
+            ]
             last = now
             if not owners:
-                await trio.sleep(_COUNTERS_PERIOD_S)
+                await trio.sleep(_COUNTERS_POLL_ROUND_S)

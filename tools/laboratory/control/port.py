@@ -55,14 +55,14 @@ class ControlPort(WebServer):
         """
         self._cluster = cluster
         self._started_s = clocks.monotonic()
-        self._event_log = EventLog(_members(cluster), cluster.node_timeout_ms)
+        self._event_log = EventLog(_query_cluster_members(cluster), cluster.node_timeout_ms)
         if cluster.is_self_managed:
             self._event_log.plan = parse_plan(cluster.nodes[0].call_list("CLUSTER", "PLAN"))
         try:
             super().__init__(port, host)
         except OSError as failure:
             raise LocalServerError(str(failure)) from None
-        self.address = ControlAddress(self.url, self.guard.token)
+        self.address = ControlAddress(self.url, self.access_guard.token)
         self._controller = Controller(cluster, self._event_log, self._publish, on_nodes)
         self._exit_stack = contextlib.ExitStack()
         self._exit_stack.callback(self._controller.close)
@@ -79,7 +79,7 @@ class ControlPort(WebServer):
 
     # --- methods that run in the trio thread ------------------------------------------------------
 
-    def begin(self, nursery: trio.Nursery) -> None:
+    def start_offset(self, nursery: trio.Nursery) -> None:
         self._observer = ClusterObserver(self._cluster, self._event_log, self._started_s)
         nursery.start_soon(self._observer.run, self._controller.provision_nodes)
 
@@ -94,14 +94,14 @@ class ControlPort(WebServer):
         return view
 
     async def handle_request(self, request: Request) -> Response | StreamingResponse:
-        parsed_request = requests.parse_request_untrusted(request, self.guard)
+        parsed_request = requests.parse_request_untrusted(request, self.access_guard)
         match parsed_request:
             case requests.StreamEvents():
                 return partial(self._send_events, watch=parsed_request)
             case requests.StaticFileRequest(name):
                 return static_file_response(name)
             case requests.DescribeCluster():
-                return json_response(200, self._event_log.hello_event(self._observer.now_ms()))
+                return json_response(200, self._event_log.full_state_event(self._observer.now_ms()))
             case requests.DataViewRequest(name, body):
                 return await self.run_in_thread(self._data_view.handle_request, name, body)
             case _:
@@ -110,17 +110,17 @@ class ControlPort(WebServer):
 
     async def _send_events(self, stream: trio.SocketStream, watch: requests.StreamEvents) -> None:
         """Send events until the client disconnects."""
-        events, after = self._observer.stream, watch.after
+        events, after = self._observer.event_stream, watch.after_sequence_number
         stream_of_events = make_response(200, "application/x-ndjson", b"")
         head = encode_head(stream_of_events, int(time.time()), keep_alive=False)
         await send_with_timeout(stream, head + b"\r\n")
         events.reader_count += not watch.omits_load_events
         try:
             while True:
-                lines, after = events.after(after)
+                lines, after = events.lines_after(after)
                 if lines:
                     await send_with_timeout(stream, lines)
-                await events.wait(after)
+                await events.wait_for_event_after(after)
         finally:
             events.reader_count -= not watch.omits_load_events
 
@@ -142,7 +142,7 @@ def open_control_port(
         yield control.address
 
 
-def _members(cluster: LocalCluster) -> list[NewNode]:
+def _query_cluster_members(cluster: LocalCluster) -> list[NewNode]:
     """Return the cluster's members, based on each node's view of itself."""
     lines = {node: node.myself() for node in cluster.nodes}
     numbers = {own.node_id: node.number for node, own in lines.items()}

@@ -18,7 +18,7 @@ import hiredis
 import trio
 from attrs import astuple, define, frozen
 
-from ....node.client.exchange import ClusterRequest, Done, Send
+from ....node.client.cluster_request import ClusterRequest, Done, Send
 from ....node.client.nodes import parse_info_fields
 from ....node.client.topology import Topology
 from ....node.runtime.clients.link import Link
@@ -56,8 +56,8 @@ class _ProbeClient:
 class _ProbeStats:
     """The results since the last report."""
 
-    answered: int = 0
-    refused: int = 0
+    answered_count: int = 0
+    refused_count: int = 0
     slowest_ms: float = 0.0
 
 
@@ -76,7 +76,7 @@ class Prober:
         """Whether the cluster has been idle for a while."""
         return trio.current_time() >= self._idle_at
 
-    def speed_up(self) -> None:
+    def use_active_rate(self) -> None:
         """Switch to the high request rate in response to cluster activity."""
         was_idle, self._idle_at = self.is_idle, trio.current_time() + _IDLE_AFTER_S
         if was_idle:
@@ -114,10 +114,10 @@ class Prober:
         if result != "OK":
             await _disconnect(client)
             self._topology.deprioritize(Address(HOST, client.port))
-            self._stats.refused += 1
-            self.speed_up()
+            self._stats.refused_count += 1
+            self.use_active_rate()
         else:
-            self._stats.answered += 1
+            self._stats.answered_count += 1
             elapsed_ms = (trio.current_time() - started_s) * 1000
             self._stats.slowest_ms = max(self._stats.slowest_ms, elapsed_ms)
         self._reply_counts[result] += 1
@@ -128,22 +128,22 @@ class Prober:
             self._topology, slot, ("WATCH", client.key), retries_only_redirects=True
         )
         for _ in range(3):
-            send = exchange.step
+            send = exchange.next_step
             assert isinstance(send, Send)
             if client.link is None or client.port != send.address.port:
                 await _disconnect(client)
                 client.port = send.address.port
-                client.link = await Link.to(HOST, client.port)
-            exchange.answered(await client.link.call(send.commands))
-            if isinstance(exchange.step, Done):
-                (reply,) = exchange.step.replies
+                client.link = await Link.connect(HOST, client.port)
+            exchange.on_replies(await client.link.call(send.commands))
+            if isinstance(exchange.next_step, Done):
+                (reply,) = exchange.next_step.replies
                 return (
                     str(reply).partition(" ")[0] if isinstance(reply, hiredis.ReplyError) else "OK"
                 )
             self._reply_counts["MOVED"] += 1
         return "MOVED"
 
-    def report(self) -> Event:
+    def take_stats_event(self) -> Event:
         """Return the results since the last report."""
         stats, self._stats = self._stats, _ProbeStats()
         reply_counts, self._reply_counts = self._reply_counts, Counter()
@@ -153,8 +153,8 @@ class Prober:
         ]
         worst += ["MOVED"] * bool(reply_counts["MOVED"])
         return {
-            "ok": stats.answered,
-            "refused": stats.refused,
+            "ok": stats.answered_count,
+            "refused": stats.refused_count,
             "slowest": round(stats.slowest_ms, 2),
             "hear": worst[0] if worst else "OK",
         }
@@ -183,7 +183,7 @@ class RequestCounters:
     requests: int = 0
     hits: int = 0
     misses: int = 0
-    keys: int = 0
+    key_count: int = 0
 
     def __add__(self, other: "RequestCounters") -> "RequestCounters":
         return RequestCounters(*map(operator.add, astuple(self), astuple(other)))
@@ -225,7 +225,7 @@ def parse_replica_lags(text: str) -> dict[int, int]:
     }
 
 
-def is_durable(text: str) -> bool:
+def is_primary_durable(text: str) -> bool:
     """Return whether the primary only acknowledges writes that reached a majority."""
     return "durable_lease_ms:" in text
 

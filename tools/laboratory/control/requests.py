@@ -13,7 +13,7 @@ from attrs import field, frozen
 
 from ....node.http.conversation import HttpError, Request, encode_headers
 from ....slots.slotset import SlotSet
-from ...common.web import DATA_PATH, AccessGuard, json_body
+from ...common.web import DATA_VIEW_URL_PREFIX, AccessGuard, json_body
 
 #: Actions that only require a node number.
 NODE_ACTIONS: Final[Mapping[str, str]] = {
@@ -28,7 +28,7 @@ NODE_ACTIONS: Final[Mapping[str, str]] = {
 }
 DEFAULT_SLOW_MS: Final = 200
 _SLOW_MS_MAX: Final = 60_000
-_NODE_PATH: Final = re.compile(r"/nodes/(\d{1,5})/([a-z]+)")
+_NODE_ACTION_PATH_PATTERN: Final = re.compile(r"/nodes/(\d{1,5})/([a-z]+)")
 
 
 # --- request types --------------------------------------------------------------------------------
@@ -38,9 +38,9 @@ _NODE_PATH: Final = re.compile(r"/nodes/(\d{1,5})/([a-z]+)")
 class NodeAction:
     """Apply an action to a node."""
 
-    number: int
-    verb: str
-    ms: int = DEFAULT_SLOW_MS
+    node_number: int
+    kind: str
+    slow_ms: int = DEFAULT_SLOW_MS
 
 
 @frozen
@@ -74,7 +74,7 @@ class InjectReply:
 
     key: str
     reply: str
-    times: int = 1
+    repeat_count: int = 1
     command: str | None = None
 
 
@@ -89,7 +89,7 @@ class SetContinuousProbing:
 class StreamEvents:
     """Stream all events after the given sequence number, including future events."""
 
-    after: int
+    after_sequence_number: int
     #: Whether to omit `load` events, which require probe requests.
     omits_load_events: bool = False
 
@@ -131,8 +131,8 @@ def parse_request_untrusted(request: Request, guard: AccessGuard) -> ControlRequ
     if request.method != "POST":
         allow = encode_headers(("Allow", "GET, POST"))
         raise HttpError(405, f"method {request.method} is not allowed", "use GET or POST", allow)
-    if target.path.startswith(DATA_PATH):
-        return DataViewRequest(target.path.removeprefix(DATA_PATH), json_body(request))
+    if target.path.startswith(DATA_VIEW_URL_PREFIX):
+        return DataViewRequest(target.path.removeprefix(DATA_VIEW_URL_PREFIX), json_body(request))
     return _parse_action(target.path, json_body(request))
 
 
@@ -167,7 +167,7 @@ def _parse_action(path: str, body: Mapping[str, object]) -> Action:
         if not isinstance(body.get("on"), bool):
             raise HttpError(400, "'on' must be true or false", 'for example {"on": true}')
         return SetContinuousProbing(body["on"] is True)
-    found = _NODE_PATH.fullmatch(path)
+    found = _NODE_ACTION_PATH_PATTERN.fullmatch(path)
     if found is None or found[2] not in NODE_ACTIONS:
         known = ", ".join(NODE_ACTIONS)
         others = "/nodes, /slots/move, /shape, /inject-error or /requests"

@@ -22,28 +22,33 @@ EVENTS_PER_SNAPSHOT: Final = 40_000
 
 class EventStream:
     def __init__(self, snapshot: Callable[[], Event], per_snapshot: int = EVENTS_PER_SNAPSHOT):
-        self._snapshot = snapshot
-        self._per_snapshot = per_snapshot
-        self._lines: list[bytes] = []
+        self._make_snapshot_event = snapshot
+        self._events_per_snapshot = per_snapshot
+        self._json_lines: list[bytes] = []
         #: The sequence number of the oldest retained event.
         self._first_sequence_number = 1
-        self._last_snapshot = 0
+        self._last_snapshot_position = 0
         self._event_added = trio.Event()
         self.reader_count = 0
         self.add([snapshot()])
 
     @property
     def last_sequence_number(self) -> int:
-        return self._first_sequence_number + len(self._lines) - 1
+        return self._first_sequence_number + len(self._json_lines) - 1
 
     def add(self, events: Iterable[Event]) -> int:
         """Append events and return the last sequence number."""
         for event in events:
-            if self.last_sequence_number - self._last_snapshot >= self._per_snapshot:
-                del self._lines[: self._last_snapshot - self._first_sequence_number + 1]
-                self._first_sequence_number = self._last_snapshot + 1
-                self._append(self._snapshot())
-                self._last_snapshot = self.last_sequence_number - 1
+            if (
+                self.last_sequence_number - self._last_snapshot_position
+                >= self._events_per_snapshot
+            ):
+                del self._json_lines[
+                    : self._last_snapshot_position - self._first_sequence_number + 1
+                ]
+                self._first_sequence_number = self._last_snapshot_position + 1
+                self._append(self._make_snapshot_event())
+                self._last_snapshot_position = self.last_sequence_number - 1
             self._append(event)
         self._event_added.set()
         self._event_added = trio.Event()
@@ -51,16 +56,16 @@ class EventStream:
 
     def _append(self, event: Event) -> None:
         line = json.dumps({"seq": self.last_sequence_number + 1, **event}, separators=(",", ":"))
-        self._lines.append(line.encode() + b"\n")
+        self._json_lines.append(line.encode() + b"\n")
 
-    def after(self, number: int) -> tuple[bytes, int]:
+    def lines_after(self, number: int) -> tuple[bytes, int]:
         """Return the JSON lines after event `number`, and the last sequence number."""
         start = number + 1 - self._first_sequence_number
-        if not 0 <= start <= len(self._lines):
+        if not 0 <= start <= len(self._json_lines):
             start = 0
-        return b"".join(islice(self._lines, start, None)), self.last_sequence_number
+        return b"".join(islice(self._json_lines, start, None)), self.last_sequence_number
 
-    async def wait(self, number: int) -> None:
+    async def wait_for_event_after(self, number: int) -> None:
         """Wait until there is an event with a sequence number greater than `number`."""
         while number >= self.last_sequence_number:
             await self._event_added.wait()

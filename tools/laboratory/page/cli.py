@@ -34,5 +34,5 @@ def main(arguments: Sequence[str]) -> int:
 
 def show_page(address: ControlAddress) -> None:
     """Print the page's URL, and open it in a browser if a display is available."""
-    print(f"  {address.page}  view the cluster and inject faults", flush=True)
-    open_browser_if_possible(address.page)
+    print(f"  {address.page_url}  view the cluster and inject faults", flush=True)
+    open_browser_if_possible(address.page_url)

@@ -58,10 +58,10 @@ def inject_bugs(*bugs: Bug) -> Iterator[None]:
         yield
 
 
-def skip_assertions(replace: PatchFunction) -> None:
+def disable_core_assertions(replace: PatchFunction) -> None:
     """Disable the cores' own assertions, so that a planted bug reaches a simulator's checkers."""
     for turn in (GossipTurn, MemberTurn):
-        replace(turn.require, always_true, only_in=turn)
+        replace(turn.assert_rule, always_true, only_in=turn)
 
 
 def _modules_in_same_package(function: Callable[..., Any]) -> list[ModuleType]:

@@ -13,15 +13,15 @@ from attrs import Factory, frozen
 class BugSearch:
     """How to detect one bug."""
 
-    checker: str
+    checker_name: str
     #: At least one seed in `range(within)` detects the bug.
     seed_count: int
     #: Options that override those derived from the seed.
-    overrides: Mapping[str, object] = Factory(dict)
+    option_overrides: Mapping[str, object] = Factory(dict)
 
 
 #: Concurrent elections in several shards, on a slow network.
-CONCURRENT_ELECTIONS: Final[Mapping[str, object]] = {
+CONCURRENT_ELECTION_OPTIONS: Final[Mapping[str, object]] = {
     "primary_count": 5,
     "node_count": 10,
     "node_timeout_ms": 500,
@@ -36,7 +36,7 @@ CONCURRENT_ELECTIONS: Final[Mapping[str, object]] = {
 }
 
 #: Only slot migrations, one after another, on a slow network.
-RESHARDING: Final[Mapping[str, object]] = {
+RESHARDING_OPTIONS: Final[Mapping[str, object]] = {
     "node_timeout_ms": 500,
     "latency_ms": 20,
     "jitter_ms": 60,
@@ -49,7 +49,7 @@ RESHARDING: Final[Mapping[str, object]] = {
 }
 
 #: A long run in which the only faults make nodes temporarily unreachable.
-REPEATED_PARTITIONS: Final[Mapping[str, object]] = {
+REPEATED_PARTITION_OPTIONS: Final[Mapping[str, object]] = {
     "node_timeout_ms": 1_000,
     "faults": ("partition", "isolate", "pair-partition", "one-way", "pause"),
     "fault_interval_ms": 1_000,
@@ -66,7 +66,7 @@ REPEATED_PARTITIONS: Final[Mapping[str, object]] = {
 #: nothing. The runs are short because even without the bug, the core accepts some stale packets:
 #: those on a link that was new when it was cut, or whose node has since responded on another link.
 #: Both cases take several partitions to occur.
-PAIRWISE_PARTITIONS: Final[Mapping[str, object]] = {
+PAIRWISE_PARTITION_OPTIONS: Final[Mapping[str, object]] = {
     "primary_count": 3,
     "node_count": 3,
     "node_timeout_ms": 1_000,
@@ -86,7 +86,7 @@ PAIRWISE_PARTITIONS: Final[Mapping[str, object]] = {
 #:
 #: Only a manual failover can get the vote of a primary that has just won the same epoch. In other
 #: elections, a new voter waits as if it had made a promise.
-CONCURRENT_MANUAL_FAILOVERS: Final[Mapping[str, object]] = {
+MANUAL_FAILOVER_RACE_OPTIONS: Final[Mapping[str, object]] = {
     "primary_count": 4,
     "node_count": 8,
     "latency_ms": 20,
@@ -100,7 +100,7 @@ CONCURRENT_MANUAL_FAILOVERS: Final[Mapping[str, object]] = {
 }
 
 #: Primaries without persistence that restart before a replica is elected.
-EMPTY_PRIMARIES: Final[Mapping[str, object]] = {
+EMPTY_RESTART_OPTIONS: Final[Mapping[str, object]] = {
     "faults": ("wipe-primary",),
     "fault_interval_ms": 3_000,
     "fault_length_ms": 200,
@@ -110,7 +110,7 @@ EMPTY_PRIMARIES: Final[Mapping[str, object]] = {
 }
 
 #: The options from `crashes.py`.
-CRASHES: Final[Mapping[str, object]] = {"crashes": True}
+CRASH_RUN_OPTIONS: Final[Mapping[str, object]] = {"crashes": True}
 
 BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
     "raise_epoch_without_slots": BugSearch("truth", 60),
@@ -119,7 +119,7 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
         60,
         {"faults": ("isolate", "reshard", "kill"), "fault_interval_ms": 500},
     ),
-    "keep_slot_unclaimed_after_setslot": BugSearch("slot-owner", 20, RESHARDING),
+    "keep_slot_unclaimed_after_setslot": BugSearch("slot-owner", 20, RESHARDING_OPTIONS),
     "resolve_collision_by_id_only": BugSearch(
         "collisions",
         10,
@@ -142,7 +142,7 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
     "no_update_on_refusal": BugSearch("refusals", 200),
     "keep_sub_replicas": BugSearch("chains", 120),
     "trust_late_packets": BugSearch("late", 20),
-    "trust_stale_links": BugSearch("failure", 120, PAIRWISE_PARTITIONS),
+    "trust_stale_links": BugSearch("failure", 120, PAIRWISE_PARTITION_OPTIONS),
     "two_manual_failovers": BugSearch("manual", 20),
     "wait_for_gossip_quorum": BugSearch("failure", 40),
     "no_backoff": BugSearch("reconnects", 20),
@@ -150,48 +150,48 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
     "trust_wrong_identity": BugSearch("identity", 20),
     "vote_before_sync": BugSearch("durability", 10),
     "vote_twice": BugSearch("votes", 10),
-    "vote_after_candidacy": BugSearch("votes", 20, CONCURRENT_MANUAL_FAILOVERS),
-    "count_old_votes": BugSearch("votes", 40, CONCURRENT_ELECTIONS),
+    "vote_after_candidacy": BugSearch("votes", 20, MANUAL_FAILOVER_RACE_OPTIONS),
+    "count_old_votes": BugSearch("votes", 40, CONCURRENT_ELECTION_OPTIONS),
     "count_replica_reports": BugSearch("failure", 10),
     "rejoin_immediately": BugSearch("minority", 40),
-    "trust_old_promises": BugSearch("minority", 20, REPEATED_PARTITIONS),
-    "serve_after_empty_restart": BugSearch("lost-writes", 10, EMPTY_PRIMARIES),
-    "break_promises": BugSearch("minority", 40, REPEATED_PARTITIONS),
+    "trust_old_promises": BugSearch("minority", 20, REPEATED_PARTITION_OPTIONS),
+    "serve_after_empty_restart": BugSearch("lost-writes", 10, EMPTY_RESTART_OPTIONS),
+    "break_promises": BugSearch("minority", 40, REPEATED_PARTITION_OPTIONS),
     "suspect_on_any_failure": BugSearch(
         "early",
         60,
         {
-            **CRASHES,
+            **CRASH_RUN_OPTIONS,
             "faults": ("power",),
             "fault_length_ms": 2_000,
             "node_timeout_ms": 2_000,
             "reports_unreachable": True,
         },
     ),
-    "suspect_despite_link": BugSearch("early", 20, CRASHES),
-    "suspect_early_in_mixed_cluster": BugSearch("early", 40, CRASHES),
-    "suspect_restarting_node_early": BugSearch("early", 20, CRASHES),
-    "suspect_early_despite_quorum_loss": BugSearch("early", 20, CRASHES),
-    "serve_behind_rejecting_firewall": BugSearch("drill", 20, CRASHES),
-    "keep_fail_flag_after_restart": BugSearch("drill", 40, CRASHES),
-    "early_fail_takes_cluster_down": BugSearch("early", 20, CRASHES),
+    "suspect_despite_link": BugSearch("early", 20, CRASH_RUN_OPTIONS),
+    "suspect_early_in_mixed_cluster": BugSearch("early", 40, CRASH_RUN_OPTIONS),
+    "suspect_restarting_node_early": BugSearch("early", 20, CRASH_RUN_OPTIONS),
+    "suspect_early_despite_quorum_loss": BugSearch("early", 20, CRASH_RUN_OPTIONS),
+    "serve_behind_rejecting_firewall": BugSearch("drill", 20, CRASH_RUN_OPTIONS),
+    "keep_fail_flag_after_restart": BugSearch("drill", 40, CRASH_RUN_OPTIONS),
+    "early_fail_takes_cluster_down": BugSearch("early", 20, CRASH_RUN_OPTIONS),
     "promote_lagging_replica_early": BugSearch(
         "early",
         60,
         {
-            **CRASHES,
+            **CRASH_RUN_OPTIONS,
             "faults": ("kill", "wipe"),
             "fault_length_ms": 300,
             "full_sync_ms": 3_000,
             "replica_validity_factor": 0,
         },
     ),
-    "serve_before_replica_returns": BugSearch("drill", 40, CRASHES),
+    "serve_before_replica_returns": BugSearch("drill", 40, CRASH_RUN_OPTIONS),
     "refusal_ends_promise": BugSearch(
         "minority",
         60,
         {
-            **CRASHES,
+            **CRASH_RUN_OPTIONS,
             "faults": ("reject",),
             "fault_interval_ms": 400,
             "fault_length_ms": 200,
@@ -199,5 +199,5 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
             "fault_phase_ms": 8_000,
         },
     ),
-    "old_promise_forces_full_timeout": BugSearch("drill", 40, CRASHES),
+    "old_promise_forces_full_timeout": BugSearch("drill", 40, CRASH_RUN_OPTIONS),
 }

@@ -18,15 +18,15 @@ from ....gossip import (
     heartbeat,
     links,
     manual_failover,
+    no_failover_promises,
     packets,
-    promises,
     roles,
     succession,
     voting,
 )
 from ....gossip.command_handlers import run_command
 from ....gossip.commands import CommandResult, Request, SetSlotNode
-from ....gossip.failover_attempts import end_election, timeout_ms
+from ....gossip.failover_attempts import election_node_timeout_ms, end_election
 from ....gossip.messages import FailoverAuthRequest, Header
 from ....gossip.reasons import ElectionEndReason
 from ....gossip.state import Link, Node
@@ -90,7 +90,7 @@ def rank_without_id(replace: PatchFunction) -> None:
 
 def elect_without_data(replace: PatchFunction) -> None:
     """Allow a replica at offset 0 to be elected even though another replica has data."""
-    replace(election.is_outranked, always_false)
+    replace(election.is_outranked_by_newer_data, always_false)
     replace(succession.must_wait_for_newer_data, always_false)
 
 
@@ -118,7 +118,7 @@ def keep_retry_timer(replace: PatchFunction) -> None:
         state = turn.state
         retry_at = state.election_retry_at
         if state.election is not None:
-            retry_at = state.election.starts_at + 4 * timeout_ms(turn)
+            retry_at = state.election.starts_at + 4 * election_node_timeout_ms(turn)
         end_election(turn, reason)
         state.election_retry_at = retry_at
 
@@ -142,13 +142,13 @@ def trust_late_packets(replace: PatchFunction) -> None:
 
 def trust_stale_links(replace: PatchFunction) -> None:
     """Accept packets that were stuck in a partitioned link for longer than the timeout."""
-    replace(links.is_stale, always_false)
+    replace(links.close_if_stale, always_false)
 
 
 def two_manual_failovers(replace: PatchFunction) -> None:
     """Let a second MFSTART replace the first, so both replicas see a paused primary."""
     replace(manual_failover.has_other_manual_failover, always_false)
-    replace(packets.is_paused_for, lambda manual, replica: manual.replica_id is not None)
+    replace(packets.are_clients_paused_for, lambda manual, replica: manual.replica_id is not None)
 
 
 def wait_for_gossip_quorum(replace: PatchFunction) -> None:
@@ -179,7 +179,7 @@ def vote_before_sync(replace: PatchFunction) -> None:
         last_vote_epoch = turn.state.last_vote_epoch
         on_request(turn, link, candidate, message)
         if turn.state.last_vote_epoch != last_vote_epoch:
-            turn.must_save = turn.state.sync_is_due = False
+            turn.must_save = turn.state.fsync_is_due = False
             turn.state.save_is_due = True
 
     replace(on_request, vote)
@@ -194,7 +194,7 @@ def vote_twice(replace: PatchFunction) -> None:
 def vote_after_candidacy(replace: PatchFunction) -> None:
     """Let the winner of an epoch vote for another node in that epoch (as Redis still does)."""
     replace(epochs.mark_vote_used, do_nothing)
-    replace(promises.may_predecessor_still_vote, always_false)
+    replace(no_failover_promises.may_predecessor_still_vote, always_false)
 
 
 def count_old_votes(replace: PatchFunction) -> None:
@@ -206,7 +206,9 @@ def count_replica_reports(replace: PatchFunction) -> None:
     """Count failure reports from nodes that aren't voters."""
 
     def count(turn: GossipTurn, node: Node) -> int:
-        return len(turn.state.reports[node]) if failure.has_failure_reports(turn, node) else 0
+        return (
+            len(turn.state.failure_reports[node]) if failure.has_failure_reports(turn, node) else 0
+        )
 
     replace(failure.count_failure_reports, count)
 
@@ -222,9 +224,9 @@ def trust_old_promises(replace: PatchFunction) -> None:
     def are_enough(turn: GossipTurn) -> bool:
         state = turn.state
         promised = [v for v in state.voters.values() if v is state.myself or v.granted_promise_id]
-        return state.promise_request.number != 0 and len(promised) >= state.quorum
+        return state.promise_request.pending_id != 0 and len(promised) >= state.quorum
 
-    replace(promises.has_majority_of_promises, are_enough)
+    replace(no_failover_promises.has_majority_of_promises, are_enough)
 
 
 def serve_after_empty_restart(replace: PatchFunction) -> None:
@@ -234,8 +236,8 @@ def serve_after_empty_restart(replace: PatchFunction) -> None:
 
 def break_promises(replace: PatchFunction) -> None:
     """Allow a voter to promise after it has voted, and to vote after it has promised."""
-    replace(promises.may_have_voted_to_replace, always_false)
-    replace(promises.is_bound_by_promise, always_false)
+    replace(no_failover_promises.may_have_voted_to_replace, always_false)
+    replace(no_failover_promises.is_bound_by_promise, always_false)
 
 
 def suspect_on_any_failure(replace: PatchFunction) -> None:
@@ -255,7 +257,7 @@ def suspect_early_in_mixed_cluster(replace: PatchFunction) -> None:
 
 def suspect_restarting_node_early(replace: PatchFunction) -> None:
     """Suspect a node early even if it has asked for the full node timeout to restart."""
-    replace(fast_failure.is_awaited, always_false)
+    replace(fast_failure.wants_full_node_timeout, always_false)
 
 
 def suspect_early_despite_quorum_loss(replace: PatchFunction) -> None:
@@ -293,18 +295,18 @@ def promote_lagging_replica_early(replace: PatchFunction) -> None:
 
 def serve_before_replica_returns(replace: PatchFunction) -> None:
     """Let a primary that restarted empty serve while its replica is still restarting."""
-    replace(succession.has_wait_expired, lambda turn, replica: replica.is_failed)
+    replace(succession.has_report_wait_expired, lambda turn, replica: replica.is_failed)
 
 
 def refusal_ends_promise(replace: PatchFunction) -> None:
     """Release a voter from a recent promise as soon as its connection is refused."""
-    is_released = promises.is_promise_released
+    is_released = no_failover_promises.is_promise_released
     replace(is_released, lambda turn, owner: owner.is_refusing or is_released(turn, owner))
 
 
 def old_promise_forces_full_timeout(replace: PatchFunction) -> None:
     """Make a voter that has ever made a promise wait for the full timeout."""
-    is_released = promises.is_promise_released
+    is_released = no_failover_promises.is_promise_released
 
     def release(turn: GossipTurn, owner: Node) -> bool:
         return failure.is_silent(turn, owner) and is_released(turn, owner)

@@ -11,10 +11,10 @@ from typing import Final
 from .bugs import BUGS
 from .crashes import crash_options
 from .large_clusters import large_cluster_options
-from .parallel import Job, add_options, parse_seed, run_jobs
+from .parallel import SimulationJob, add_shared_options, parse_seed, run_jobs
 from .run import ClusterOutcome, Run
-from .swarm import FAULTS, RunOptions, draw
-from .timeline_chart import Sampler, render_html, render_svg
+from .swarm import FAULT_DESCRIPTIONS, RunOptions, draw
+from .timeline_chart import NodeStateSampler, render_html, render_svg
 from .trace import format_trace_line
 
 #: Clusters with at least this many nodes use options tuned for size instead of variety.
@@ -30,7 +30,7 @@ def _parse_fraction(text: str) -> float:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the options of `clustrio sim gossip`."""
-    add_options(parser, FAULTS, BUGS)
+    add_shared_options(parser, FAULT_DESCRIPTIONS, BUGS)
     add = parser.add_argument
     add("--nodes", type=int, metavar="N", help="number of nodes (default: derived from the seed)")
     add("--timeout-ms", type=int, metavar="MS", help="the node timeout")
@@ -61,7 +61,7 @@ def _option_overrides(options: argparse.Namespace) -> dict[str, object]:
     return fixed
 
 
-def options_for(seed: int, node_count: int | None, fixed: Mapping[str, object]) -> RunOptions:
+def options_for_seed(seed: int, node_count: int | None, fixed: Mapping[str, object]) -> RunOptions:
     """Return the options for a normal run, a large cluster, or a `--crashes` run."""
     if "crashes" in fixed:
         return crash_options(seed, {name: fixed[name] for name in fixed if name != "crashes"})
@@ -84,29 +84,32 @@ def run(options: argparse.Namespace) -> int:
         options.reject("--timeline only works with a single run")
     seed, fixed = parse_seed(options.seed), _option_overrides(options)
     if options.runs > 1:
-        jobs = [Job(seed + i, options.nodes, tuple(fixed.items())) for i in range(options.runs)]
+        jobs = [
+            SimulationJob(seed + i, options.nodes, tuple(fixed.items()))
+            for i in range(options.runs)
+        ]
         return run_jobs(run_job, jobs, max(1, options.jobs))
-    return _run_one(options_for(seed, options.nodes, fixed), options)
+    return _run_single_seed(options_for_seed(seed, options.nodes, fixed), options)
 
 
 # ---- one run -------------------------------------------------------------------------------------
 
 
-def _run_one(run_options: RunOptions, options: argparse.Namespace) -> int:
-    print("\n".join(run_options.lines()), flush=True)
+def _run_single_seed(run_options: RunOptions, options: argparse.Namespace) -> int:
+    print("\n".join(run_options.display_lines()), flush=True)
     # Most objects live until the run ends, so garbage collection would only waste time.
     gc.disable()
     started_s = time.monotonic()
     run = Run(run_options)
-    sampler = Sampler(run.world)
+    sampler = NodeStateSampler(run.world)
     if options.timeline is not None:
         sampler.start()
     outcome = run.go()
     took_s = time.monotonic() - started_s
     if options.trace:
-        for entry in run.world.record:
+        for entry in run.world.event_trace:
             print(format_trace_line(run.world, *entry))
-    for line in _summary(outcome, run.digest()):
+    for line in _summary_lines(outcome, run.event_fingerprint()):
         print(line)
     if options.timeline is not None:
         text = render_svg(sampler, run)
@@ -118,13 +121,13 @@ def _run_one(run_options: RunOptions, options: argparse.Namespace) -> int:
     return int(outcome.verdict)
 
 
-def _summary(outcome: ClusterOutcome, digest: str) -> list[str]:
+def _summary_lines(outcome: ClusterOutcome, digest: str) -> list[str]:
     lines = [
         f"simulated {outcome.simulated_ms} ms: {outcome.message_count} messages, "
-        f"{outcome.decision_count} decisions (fingerprint {digest})",
-        f"writes: {outcome.write_count} acknowledged, {outcome.refused_count} refused, "
+        f"{outcome.gossip_event_count} decisions (fingerprint {digest})",
+        f"writes: {outcome.write_count} acknowledged, {outcome.refused_write_count} refused, "
         f"{outcome.permitted_loss_count} in a window in which they may be lost",
-        outcome.line,
+        outcome.summary_line,
     ]
     return [outcome.details, *lines] if outcome.details else lines
 
@@ -132,10 +135,10 @@ def _summary(outcome: ClusterOutcome, digest: str) -> list[str]:
 # ---- many runs -----------------------------------------------------------------------------------
 
 
-def run_job(job: Job) -> ClusterOutcome:
+def run_job(job: SimulationJob) -> ClusterOutcome:
     """Run one seed, possibly in a worker process."""
     gc.disable()
-    outcome = Run(options_for(job.seed, job.node_count, dict(job.overrides))).go()
+    outcome = Run(options_for_seed(job.seed, job.node_count, dict(job.option_overrides))).go()
     # The run's objects are all in generation 0. A full collection would take longer than the run.
     gc.collect(0)
     return outcome

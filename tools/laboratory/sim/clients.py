@@ -10,9 +10,9 @@ from typing import Final
 from .data import DataChange
 from .process import Process
 from .world import World
-from .writes import Write
+from .writes import AcknowledgedWrite
 
-SLOTS_PER_PRIMARY: Final = 4
+WRITTEN_SLOTS_PER_PRIMARY: Final = 4
 MAX_REDIRECTS: Final = 4
 
 
@@ -23,9 +23,11 @@ class SimulatedClients:
         self.world = world
         self.rng = random.Random(f"clients {world.options.seed}")
         bounds = world.options.slot_bounds
-        self.slots = [first + step for first in bounds[:-1] for step in range(SLOTS_PER_PRIMARY)]
-        self.presumed_owners: dict[int, Process] = {}
-        self.refused = 0
+        self.written_slots = [
+            first + step for first in bounds[:-1] for step in range(WRITTEN_SLOTS_PER_PRIMARY)
+        ]
+        self.cached_slot_owners: dict[int, Process] = {}
+        self.refused_write_count = 0
         self.is_running = True
 
     def start(self) -> None:
@@ -34,7 +36,7 @@ class SimulatedClients:
 
     def _write_periodically(self, unused_first: None, unused_second: None) -> None:
         if self.is_running:
-            slot = self.slots[self.rng.randrange(len(self.slots))]
+            slot = self.written_slots[self.rng.randrange(len(self.written_slots))]
             self.write(slot)
             when = self.world.queue.now + self.world.options.write_interval_ms
             self.world.queue.push(when, self._write_periodically, None, None)
@@ -42,7 +44,7 @@ class SimulatedClients:
     def write(self, slot: int) -> bool:
         """Send a write, and return whether it was acknowledged."""
         world = self.world
-        process = self.presumed_owners.get(slot)
+        process = self.cached_slot_owners.get(slot)
         if process is None or not process.is_responsive:
             process = world.processes[self.rng.randrange(len(world.processes))]
         for _ in range(MAX_REDIRECTS):
@@ -57,9 +59,9 @@ class SimulatedClients:
             owner = process.core.state.owner_of(slot)
             if owner is None or owner.node_id == process.node_id:
                 break
-            process = world.by_id[owner.node_id]
-        self.presumed_owners.pop(slot, None)
-        self.refused += 1
+            process = world.processes_by_id[owner.node_id]
+        self.cached_slot_owners.pop(slot, None)
+        self.refused_write_count += 1
         return False
 
     def _follow_ask_redirect(self, process: Process, slot: int) -> Process | None:
@@ -69,7 +71,7 @@ class SimulatedClients:
         target_id = process.core.state.migrating_to.get(slot)
         if target_id is None:
             return process
-        target = self.world.by_id[target_id]
+        target = self.world.processes_by_id[target_id]
         if not target.is_responsive or slot not in target.core.state.importing_from:
             return None
         if target.is_write_paused() or not target.core.state.is_ok:
@@ -78,7 +80,7 @@ class SimulatedClients:
 
     def _acknowledge(self, process: Process, slot: int) -> None:
         world = self.world
-        number, now = len(world.writes), world.queue.now
+        number, now = len(world.acknowledged_writes), world.queue.now
         process.data.append(DataChange(now, slot, (number,)))
-        self.presumed_owners[slot] = process
-        world.on_write(Write(number, slot, now, process.index))
+        self.cached_slot_owners[slot] = process
+        world.on_write(AcknowledgedWrite(number, slot, now, process.index))

@@ -8,7 +8,7 @@ from typing import Final
 from attrs import define
 
 #: The wall clock time at the start of the simulation.
-WALL_OFFSET_MS: Final = 1_700_000_000_000
+WALL_CLOCK_START_MS: Final = 1_700_000_000_000
 
 
 @define(eq=False)
@@ -17,7 +17,7 @@ class Clocks:
 
     origin_ms: int
     skew_ppm: int
-    jumped_ms: int = 0
+    wall_clock_jump_ms: int = 0
 
     def monotonic(self, now: int) -> int:
         """Return the monotonic clock's value at the given simulated time."""
@@ -26,4 +26,4 @@ class Clocks:
     @property
     def wall_offset_ms(self) -> int:
         """Wall clock minus monotonic clock."""
-        return WALL_OFFSET_MS - self.origin_ms + self.jumped_ms
+        return WALL_CLOCK_START_MS - self.origin_ms + self.wall_clock_jump_ms

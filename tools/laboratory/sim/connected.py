@@ -8,9 +8,9 @@ from attrs import evolve
 
 from ....gossip.availability import skip_startup_delay
 from ....gossip.messages import NodeFlag
-from ....gossip.promises import MAX_REJOIN_DELAY_MS
+from ....gossip.no_failover_promises import MAX_REJOIN_DELAY_MS
 from ....gossip.state import Link, Node
-from .clock import WALL_OFFSET_MS
+from .clock import WALL_CLOCK_START_MS
 from .network import Pipe
 from .process import Process
 from .world import World
@@ -21,10 +21,10 @@ def start_connected(world: World) -> None:
     # A node's entry is the same in every other node's nodes.conf, so share the objects.
     stored = {
         process.node_id: evolve(
-            process.disk.durable.myself,
-            flags=process.disk.durable.myself.flags & ~NodeFlag.MYSELF,
+            process.disk.synced_content.myself,
+            flags=process.disk.synced_content.myself.flags & ~NodeFlag.MYSELF,
             is_connected=True,
-            pong_received_ms=WALL_OFFSET_MS,
+            pong_received_ms=WALL_CLOCK_START_MS,
         )
         for process in world.processes
     }
@@ -43,16 +43,16 @@ def start_connected(world: World) -> None:
         state.ping_check_cursor = world.rng.randrange(len(state.gossip_order))
         # Each node numbers its outbound and inbound links in the order of its peers' indices.
         for local_link_id, node in enumerate(state.gossip_order, state.next_link_id):
-            other = world.by_id[node.node_id]
+            other = world.processes_by_id[node.node_id]
             peer_link_id = process.index + (process.index < other.index)
-            node.stored = stored[node.node_id]
+            node.cached_stored_node = stored[node.node_id]
             node.pong_received_at = now - int(longest_ms * world.rng.random())
             node.flags |= NodeFlag.EXTENSIONS_SUPPORTED
-            node.suspects_on_refusal = other.config.suspect_on_refusal
-            node.prefers_restart = other.config.prefers_restart
-            node.promised_at = long_ago
-            node.link = _create_established_link(process, local_link_id, node, now)
-            node.inbound = _create_established_link(process, -local_link_id, node, now)
+            node.suspects_on_refused_connect = other.config.suspects_on_refused_connect
+            node.prefers_restart_to_failover = other.config.prefers_restart_to_failover
+            node.no_failover_promised_at = long_ago
+            node.outbound_link = _create_established_link(process, local_link_id, node, now)
+            node.inbound_link = _create_established_link(process, -local_link_id, node, now)
             # The peer may not have started yet, but it will have the same boot count.
             process.pipes[local_link_id] = Pipe(
                 process, local_link_id, boot, other, -peer_link_id, boot

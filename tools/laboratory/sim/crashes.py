@@ -12,12 +12,12 @@ from typing import Final
 from attrs import evolve
 
 from .drills import DRILLS
-from .swarm import FAULTS, REFUSAL_FAULTS, RunOptions, draw, with_overrides
+from .swarm import CONNECTION_REFUSAL_FAULTS, FAULT_DESCRIPTIONS, RunOptions, draw, with_overrides
 
 #: (number of primaries, total number of nodes)
 SHAPES: Final = ((3, 4), (3, 4), (3, 4), (3, 5), (3, 5), (3, 6), (2, 4), (1, 3), (1, 4))
 #: Faults that interact with refused connections. Each run includes one of them.
-INTERACTING_FAULTS: Final = (
+REFUSAL_RELATED_FAULTS: Final = (
     "kill",
     "power",
     "pause",
@@ -35,7 +35,10 @@ def crash_options(seed: int, fixed: Mapping[str, object]) -> RunOptions:
     rng = random.Random(f"crashes {seed}")
     primary_count, node_count = rng.choice(SHAPES)
     timeout_ms = rng.choice((500, 1_000, 1_000, 2_000))
-    faults = {*rng.sample(REFUSAL_FAULTS, rng.randrange(1, 4)), rng.choice(INTERACTING_FAULTS)}
+    faults = {
+        *rng.sample(CONNECTION_REFUSAL_FAULTS, rng.randrange(1, 4)),
+        rng.choice(REFUSAL_RELATED_FAULTS),
+    }
     options = evolve(
         draw(seed),
         node_count=node_count,
@@ -50,7 +53,7 @@ def crash_options(seed: int, fixed: Mapping[str, object]) -> RunOptions:
         fault_phase_ms=2_000,
         fault_interval_ms=rng.choice((200, 400)),
         fault_length_ms=rng.choice((200, 500, timeout_ms)),
-        faults=tuple(kind for kind in FAULTS if kind in faults),
+        faults=tuple(kind for kind in FAULT_DESCRIPTIONS if kind in faults),
         kill_fraction=0.0,
         starts_connected=True,
         skips_faults=False,

@@ -13,10 +13,10 @@ from attrs import Factory, define, frozen
 class DataChange:
     """An entry in the replication log."""
 
-    at: int
+    at_ms: int
     slot: int
     #: The writes to add. Empty if the entry clears the slot.
-    writes: tuple[int, ...] = ()
+    write_numbers: tuple[int, ...] = ()
     is_removal: bool = False
 
 
@@ -24,40 +24,41 @@ class DataChange:
 class Dataset:
     """The data stored on one node."""
 
-    history: str
+    history_id: str
     #: The offset of an empty log.
-    start: int = 1
-    previous_history: str = ""
+    start_offset: int = 1
+    previous_history_id: str = ""
     previous_history_end: int = 0
     log: list[DataChange] = Factory(list)
-    slots: dict[int, set[int]] = Factory(dict)
+    writes_by_slot: dict[int, set[int]] = Factory(dict)
 
     @property
     def offset(self) -> int:
         """The replication offset."""
-        return self.start + len(self.log)
+        return self.start_offset + len(self.log)
 
     def append(self, entry: DataChange) -> None:
         """Append an entry to the log and apply it."""
         self.log.append(entry)
         if entry.is_removal:
-            self.slots.pop(entry.slot, None)
+            self.writes_by_slot.pop(entry.slot, None)
         else:
-            self.slots.setdefault(entry.slot, set()).update(entry.writes)
+            self.writes_by_slot.setdefault(entry.slot, set()).update(entry.write_numbers)
 
     def start_new_history(self, history: str) -> None:
         """Start a new replication history after a promotion."""
-        self.previous_history, self.previous_history_end = self.history, self.offset
-        self.history = history
+        self.previous_history_id, self.previous_history_end = self.history_id, self.offset
+        self.history_id = history
 
     def can_partial_sync(self, primary: "Dataset") -> bool:
         """Return whether this log is a prefix of the primary's log."""
-        if self.start != primary.start or self.offset > primary.offset:
+        if self.start_offset != primary.start_offset or self.offset > primary.offset:
             return False
-        if self.history == primary.history:
+        if self.history_id == primary.history_id:
             return True
         return (
-            self.history == primary.previous_history and self.offset <= primary.previous_history_end
+            self.history_id == primary.previous_history_id
+            and self.offset <= primary.previous_history_end
         )
 
     def replicate_from(self, primary: "Dataset", until: int) -> bool:
@@ -66,13 +67,13 @@ class Dataset:
         """
         before = len(self.log)
         for entry in primary.log[before:]:
-            if entry.at > until:
+            if entry.at_ms > until:
                 break
             self.append(entry)
-        if self.history != primary.history and self.offset >= primary.previous_history_end:
-            self.history = primary.history
-            self.previous_history, self.previous_history_end = (
-                primary.previous_history,
+        if self.history_id != primary.history_id and self.offset >= primary.previous_history_end:
+            self.history_id = primary.history_id
+            self.previous_history_id, self.previous_history_end = (
+                primary.previous_history_id,
                 primary.previous_history_end,
             )
         return len(self.log) != before
@@ -80,18 +81,18 @@ class Dataset:
     def copy_for_full_sync(self) -> "Dataset":
         """Return a copy of the dataset, as for a full sync."""
         return Dataset(
-            self.history,
-            self.start,
-            self.previous_history,
+            self.history_id,
+            self.start_offset,
+            self.previous_history_id,
             self.previous_history_end,
             list(self.log),
-            {slot: set(writes) for slot, writes in self.slots.items()},
+            {slot: set(writes) for slot, writes in self.writes_by_slot.items()},
         )
 
     def count_keys_in_slot(self, slot: int) -> int:
         """Return the number of keys in a slot. Each write counts as one key."""
-        return len(self.slots.get(slot, ()))
+        return len(self.writes_by_slot.get(slot, ()))
 
     def count_keys(self) -> int:
         """Return the total number of keys."""
-        return sum(map(len, self.slots.values()))
+        return sum(map(len, self.writes_by_slot.values()))

@@ -15,30 +15,30 @@ from ....slots.randomness import RandomGenerator
 class FakeDisk:
     """One node's nodes.conf."""
 
-    durable: StoredCluster
-    flush_ms: int
+    synced_content: StoredCluster
+    flush_delay_ms: int
     #: Later writes and their times. These may still be in the operating system's cache.
-    pending: list[tuple[int, StoredCluster]] = Factory(list)
+    unsynced_writes: list[tuple[int, StoredCluster]] = Factory(list)
 
     def write(self, stored: StoredCluster, now: int, *, must_sync: bool) -> None:
         """Write the file."""
         if must_sync:
-            self.durable = stored
-            self.pending.clear()
+            self.synced_content = stored
+            self.unsynced_writes.clear()
         else:
-            self.pending.append((now, stored))
+            self.unsynced_writes.append((now, stored))
             self._flush_old_writes(now)
 
     def _flush_old_writes(self, now: int) -> None:
-        """Mark writes that are at least `flush_ms` old as durable."""
-        while self.pending and self.pending[0][0] + self.flush_ms <= now:
-            self.durable = self.pending.pop(0)[1]
+        """Mark writes that are at least `flush_delay_ms` old as durable."""
+        while self.unsynced_writes and self.unsynced_writes[0][0] + self.flush_delay_ms <= now:
+            self.synced_content = self.unsynced_writes.pop(0)[1]
 
     def crash(self, now: int, rng: RandomGenerator) -> StoredCluster:
         """Simulate a crash, and return the version of the file that survives."""
         self._flush_old_writes(now)
-        survivors = rng.randrange(len(self.pending) + 1)
+        survivors = rng.randrange(len(self.unsynced_writes) + 1)
         if survivors:
-            self.durable = self.pending[survivors - 1][1]
-        self.pending.clear()
-        return self.durable
+            self.synced_content = self.unsynced_writes[survivors - 1][1]
+        self.unsynced_writes.clear()
+        return self.synced_content

@@ -7,7 +7,7 @@ bugs that only slow down recovery.
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from .faults import Faults
+from .faults import FaultInjector
 from .process import Process
 from .verdict import NotConverged, Violation
 from .world import World
@@ -21,7 +21,7 @@ def _run_until_or_fail(
     world: World, limit_ms: int, network_delays: int, condition: Callable[[], bool], text: str
 ) -> None:
     """Run until `condition()` is true, within `limit_ms` plus `network_delays` network delays."""
-    limit_ms += network_delays * world.max_delay_ms
+    limit_ms += network_delays * world.max_packet_delay_ms
     started_at = world.queue.now
     while not condition():
         if world.queue.now - started_at > limit_ms:
@@ -32,12 +32,16 @@ def _run_until_or_fail(
 def _early_failover_victim(world: World) -> Process | None:
     """Return the first primary if it's eligible for an early failover, otherwise None."""
     first, options = world.processes[0], world.options
-    if options.redis_like_count or first.config.prefers_restart or len(first.core.state.voters) < 3:
+    if (
+        options.redis_like_count
+        or first.config.prefers_restart_to_failover
+        or len(first.core.state.voters) < 3
+    ):
         return None
     return first
 
 
-def crash(world: World, faults: Faults) -> None:
+def crash(world: World, faults: FaultInjector) -> None:
     """Kill a primary, and check that a replica takes over before the node timeout."""
     victim = _early_failover_victim(world)
     if victim is None:
@@ -62,14 +66,14 @@ def crash(world: World, faults: Faults) -> None:
     world.start_if_down(victim)
 
 
-def restart(world: World, faults: Faults) -> None:
+def restart(world: World, faults: FaultInjector) -> None:
     """Restart the last primary, which often has no replica, and check that it rejoins quickly."""
     victim = world.processes[world.options.primary_count - 1]
     faults.log_fault(f"restart {victim.name}")
     world.kill(victim)
     world.run(world.options.node_timeout_ms // 4)
     world.start_if_down(victim)
-    if 8 * world.max_delay_ms > world.options.node_timeout_ms:
+    if 8 * world.max_packet_delay_ms > world.options.node_timeout_ms:
         # On a network this slow, the node may be unresponsive for the entire timeout.
         return
     if not victim.core.state.replicas_of(victim.myself):
@@ -88,7 +92,7 @@ def restart(world: World, faults: Faults) -> None:
     )
 
 
-def reboot(world: World, faults: Faults) -> None:
+def reboot(world: World, faults: FaultInjector) -> None:
     """Kill a primary and its replica, and check that the restarted primary waits for
     the replica.
     """
@@ -104,7 +108,7 @@ def reboot(world: World, faults: Faults) -> None:
     world.start_if_down(replica)
 
 
-def reject(world: World, faults: Faults) -> None:
+def reject(world: World, faults: FaultInjector) -> None:
     """Put a primary behind a rejecting firewall, and check that it stops serving immediately."""
     victim = _early_failover_victim(world)
     if victim is None:
@@ -122,6 +126,6 @@ def reject(world: World, faults: Faults) -> None:
     admit()
 
 
-DRILLS: Final[Mapping[str, Callable[[World, Faults], None]]] = {
+DRILLS: Final[Mapping[str, Callable[[World, FaultInjector], None]]] = {
     drill.__name__: drill for drill in (crash, restart, reboot, reject)
 }

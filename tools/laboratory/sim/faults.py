@@ -1,8 +1,8 @@
 """Fault injection for a simulated cluster.
 
-`Faults` has one method for each kind in `swarm.FAULTS`, and logs the faults that it injects. Each
-fault ends after a random time, or when `World.heal` is called. A fault does nothing if there is no
-suitable node.
+`FaultInjector` has one method for each kind in `swarm.FAULT_DESCRIPTIONS`, and logs the faults that
+it injects. Each fault ends after a random time, or when `World.heal` is called. A fault does
+nothing if there is no suitable node.
 """
 
 import random
@@ -26,13 +26,13 @@ OPERATOR_ACTIONS: Final = ("failover", "bump-epoch", "reshard", "replicate", "pu
 class InjectedFault:
     """An injected fault."""
 
-    words: str
+    description: str
     start_ms: int
     #: None while the fault is active.
     end_ms: int | None
 
 
-class Faults:
+class FaultInjector:
     """The fault injector for one run."""
 
     def __init__(self, world: World) -> None:
@@ -41,8 +41,8 @@ class Faults:
         self.rng: random.Random = world.rng
         self.ends_at = 0
         #: Incremented when all faults are healed, which cancels their pending undo callbacks.
-        self.generation = 0
-        self.log: list[InjectedFault] = []
+        self.heal_generation = 0
+        self.fault_log: list[InjectedFault] = []
         self.fault_methods: list[MethodType] = [
             getattr(
                 self.operators if kind in OPERATOR_ACTIONS else self, f"do_{kind.replace('-', '_')}"
@@ -59,8 +59,8 @@ class Faults:
     def stop(self) -> None:
         """Stop injecting faults."""
         self.ends_at = 0
-        self.generation += 1
-        for fault in self.log:
+        self.heal_generation += 1
+        for fault in self.fault_log:
             if fault.end_ms is None:
                 fault.end_ms = self.world.queue.now
         self.operators.stop()
@@ -86,24 +86,24 @@ class Faults:
         """Log a fault. With `is_ongoing`, its end time is left unset."""
         now = self.world.queue.now
         fault = InjectedFault(description, now, None if is_ongoing else now)
-        self.log.append(fault)
+        self.fault_log.append(fault)
         return fault
 
     def _log_and_schedule_undo(
         self, description: str, undo: Callable[[], None], shortest_ms: int = 1, spread_ms: int = 0
     ) -> None:
         """Log a fault and schedule `undo` after a random time."""
-        world, generation = self.world, self.generation
+        world, generation = self.world, self.heal_generation
         fault = self.log_fault(description, is_ongoing=True)
-        world.active_faults += 1
-        world.record_disturbance()
+        world.active_fault_count += 1
+        world.record_fault_change()
 
         def end(_unused: None, _unused2: None) -> None:
-            if generation == self.generation:
+            if generation == self.heal_generation:
                 undo()
                 fault.end_ms = world.queue.now
-                world.active_faults -= 1
-                world.record_disturbance()
+                world.active_fault_count -= 1
+                world.record_fault_change()
 
         length_ms = shortest_ms + self.rng.randrange(spread_ms or 2 * world.options.fault_length_ms)
         world.queue.push(world.queue.now + length_ms, end, None, None)
@@ -120,7 +120,7 @@ class Faults:
         ]
         return found[self.rng.randrange(len(found))] if found else None
 
-    def _cut(self, description: str, directions: list[tuple[int, int]]) -> None:
+    def _cut_links(self, description: str, directions: list[tuple[int, int]]) -> None:
         self._log_and_schedule_undo(description, self.world.network.cut_all(directions))
 
     # ---- processes ----
@@ -161,7 +161,7 @@ class Faults:
             return
         process.resets_connections = True
         for link_id in list(process.pipes):
-            self.world.network.reset(process, link_id)
+            self.world.network.reset_connection(process, link_id)
 
         def hear() -> None:
             process.resets_connections = False
@@ -172,7 +172,7 @@ class Faults:
 
     def _kill_without_data(self, process: Process) -> None:
         self.world.kill(process)
-        process.data = Dataset(f"wiped {process.node_id} {process.boot_count}", start=0)
+        process.data = Dataset(f"wiped {process.node_id} {process.boot_count}", start_offset=0)
 
     def do_wipe_primary(self) -> None:
         """Restart a primary without its data. Writes that reached a replica must survive."""
@@ -184,10 +184,10 @@ class Faults:
             for replica in self.world.live_processes()
             if replica.primary_id == process.node_id and replica.is_synced
         ]
-        best = max(replicas, key=Process.offset, default=None)
-        for slot, numbers in process.data.slots.items():
-            for number in numbers - (best.data.slots.get(slot, set()) if best else set()):
-                self.world.writes[
+        best = max(replicas, key=Process.replication_offset, default=None)
+        for slot, numbers in process.data.writes_by_slot.items():
+            for number in numbers - (best.data.writes_by_slot.get(slot, set()) if best else set()):
+                self.world.acknowledged_writes[
                     number
                 ].permitted_loss_reason = f"not replicated when {process.name} lost it"
         self._kill_without_data(process)
@@ -201,7 +201,7 @@ class Faults:
         if process is None:
             return
         self._kill_without_data(process)
-        primary = self.world.by_id.get(process.primary_id or "")
+        primary = self.world.processes_by_id.get(process.primary_id or "")
         self._log_and_schedule_undo(
             f"wipe {process.name}", lambda: self.world.start_if_down(process)
         )
@@ -216,13 +216,13 @@ class Faults:
         self.world.kill(process)
         if process is other:
             last = 100 + self.rng.randrange(100)
-            if f"10.9.0.{last}" not in self.world.network.addresses:
-                self.world.move(process, f"10.9.0.{last}")
+            if f"10.9.0.{last}" not in self.world.network.peer_by_address:
+                self.world.change_address(process, f"10.9.0.{last}")
         else:
             self.world.kill(other)
             ip, other_ip = process.ip, other.ip
-            self.world.move(process, other_ip)
-            self.world.move(other, ip)
+            self.world.change_address(process, other_ip)
+            self.world.change_address(other, ip)
             self._log_and_schedule_undo(
                 f"move {other.name}", lambda: self.world.start_if_down(other)
             )
@@ -288,11 +288,11 @@ class Faults:
 
     def do_shutdown(self) -> None:
         """Stop all nodes one by one, and restart them in random order."""
-        world, generation = self.world, self.generation
+        world, generation = self.world, self.heal_generation
         gap_ms = self.rng.choice((5, 50, 300))
 
         def stop(process: Process, _unused: None) -> None:
-            if generation == self.generation and process.is_up:
+            if generation == self.heal_generation and process.is_up:
                 self._kill(process)
 
         for rank, process in enumerate(self.rng.sample(world.processes, len(world.processes))):
@@ -317,7 +317,7 @@ class Faults:
         one = process.index
         others = [i for i in range(len(self.world.processes)) if i != one]
         directions = [direction for other in others for direction in ((one, other), (other, one))]
-        self._cut(f"cut off {process.name}", directions)
+        self._cut_links(f"cut off {process.name}", directions)
 
     def do_partition(self) -> None:
         """Split the cluster into two partitions."""
@@ -325,7 +325,7 @@ class Faults:
         side = [self.rng.random() < 0.4 for _ in indexes]
         names = " ".join(self.world.processes[index].name for index in indexes if side[index])
         directions = [(a, b) for a in indexes for b in indexes if side[a] != side[b]]
-        self._cut(f"partition {names}", directions)
+        self._cut_links(f"partition {names}", directions)
 
     def do_one_way(self) -> None:
         """Block all packets from a node, or all packets to it."""
@@ -333,14 +333,14 @@ class Faults:
         one = process.index
         others = [i for i in range(len(self.world.processes)) if i != one]
         directions = [(one, other) if outwards else (other, one) for other in others]
-        self._cut(f"one-way {process.name}", directions)
+        self._cut_links(f"one-way {process.name}", directions)
 
     def do_pair_partition(self) -> None:
         """Cut the connection between two nodes."""
         one, other = self._random_process(), self._random_process()
         if one is not other:
             directions = [(one.index, other.index), (other.index, one.index)]
-            self._cut(f"cut {one.name} {other.name}", directions)
+            self._cut_links(f"cut {one.name} {other.name}", directions)
 
     def do_reject(self) -> None:
         """Make a firewall reject connections between one or two nodes and some or all others."""
@@ -375,10 +375,10 @@ class Faults:
         """Reset some of a node's connections."""
         process = self._random_process()
         self.log_fault(f"reset {process.name}")
-        self.world.record_disturbance()
+        self.world.record_fault_change()
         for link_id in list(process.pipes):
             if self.rng.random() < 0.5:
-                self.world.network.reset(process, link_id)
+                self.world.network.reset_connection(process, link_id)
 
     # ---- clocks ----
 
@@ -386,7 +386,7 @@ class Faults:
         """Make a node's wall clock jump."""
         process = self._random_process()
         self.log_fault(f"clock {process.name}")
-        process.clock.jumped_ms += self.rng.randrange(
+        process.clock.wall_clock_jump_ms += self.rng.randrange(
             -MAX_WALL_CLOCK_JUMP_MS, MAX_WALL_CLOCK_JUMP_MS + 1
         )
         process.receive(WallClockChanged(process.clock.wall_offset_ms))

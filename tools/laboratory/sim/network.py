@@ -44,7 +44,7 @@ class Peer:
     next_inbound_link_id: inputs.LinkId = field(default=-1, init=False)
     pipes: dict[inputs.LinkId, "Pipe"] = field(factory=dict, init=False)
     #: Messages queued on connections that aren't established yet.
-    connecting: dict[inputs.LinkId, list[Any]] = field(factory=dict, init=False)
+    queued_while_connecting: dict[inputs.LinkId, list[Any]] = field(factory=dict, init=False)
 
     @property
     def is_responsive(self) -> bool:
@@ -62,13 +62,13 @@ class Peer:
         """Handle an event. Subclasses must implement this method."""
         raise NotImplementedError
 
-    def begin(self) -> None:
+    def start_offset(self) -> None:
         """Start or restart the process, with no connections."""
         self.boot_count += 1
         self.is_up, self.has_power, self.is_paused = True, True, False
         self.next_inbound_link_id = -1
         self.pipes.clear()
-        self.connecting.clear()
+        self.queued_while_connecting.clear()
 
     def resume(self) -> None:
         """Resume a paused process and handle the queued events."""
@@ -84,12 +84,12 @@ class Pipe:
 
     source: Peer
     source_link: inputs.LinkId
-    source_boot: int
+    source_boot_count: int
     target: Peer
     target_link: inputs.LinkId
-    target_boot: int
+    target_boot_count: int
     #: The arrival time of the last packet. Later packets must not overtake it.
-    arrives_at: int = 0
+    last_arrival_at: int = 0
     #: Packets queued behind a cut. None marks the end of the stream.
     stalled_packets: tuple[Any, ...] = ()
 
@@ -107,13 +107,13 @@ class Network:
     reports_unreachable: bool = True
     #: A hook that transforms each message in transit, or returns None to drop it.
     transform_message: Callable[[Peer, Peer, Any], Any] | None = None
-    addresses: dict[str, Peer] = Factory(dict)
+    peer_by_address: dict[str, Peer] = Factory(dict)
     #: The number of active cuts for each (source, target) pair.
-    cuts: dict[tuple[int, int], int] = Factory(dict)
+    cut_counts: dict[tuple[int, int], int] = Factory(dict)
     #: The (source, target) pairs for which a firewall rejects connections, once per fault.
     firewall_rejects: list[tuple[int, int]] = Factory(list)
     #: (process, address) pairs with a refused connection and no successful one since.
-    refused: set[tuple[int, str]] = Factory(set)
+    refused_connections: set[tuple[int, str]] = Factory(set)
     extra_delay_ms: dict[int, int] = Factory(dict)
     stalled_pipes: list[Pipe] = Factory(list)
     message_count: int = 0
@@ -122,19 +122,19 @@ class Network:
 
     def is_cut(self, source: Peer, target: Peer) -> bool:
         """Return whether packets from `source` to `target` are blocked."""
-        return (source.index, target.index) in self.cuts
+        return (source.index, target.index) in self.cut_counts
 
     def cut(self, source: int, target: int) -> None:
         """Block packets from `source` to `target`."""
-        self.cuts[source, target] = self.cuts.get((source, target), 0) + 1
+        self.cut_counts[source, target] = self.cut_counts.get((source, target), 0) + 1
 
     def heal(self, source: int, target: int) -> None:
         """Remove one cut from `source` to `target`."""
-        remaining = self.cuts.get((source, target), 0) - 1
+        remaining = self.cut_counts.get((source, target), 0) - 1
         if remaining > 0:
-            self.cuts[source, target] = remaining
+            self.cut_counts[source, target] = remaining
         else:
-            self.cuts.pop((source, target), None)
+            self.cut_counts.pop((source, target), None)
 
     def cut_all(self, directions: Sequence[tuple[int, int]]) -> Callable[[], None]:
         """Cut several directions, and return a callback that heals them."""
@@ -160,7 +160,7 @@ class Network:
             self.firewall_rejects.append((source.index, target.index))
             for link_id, pipe in list(source.pipes.items()):
                 if resets and link_id > 0 and pipe.target is target:
-                    self.reset(source, link_id)
+                    self.reset_connection(source, link_id)
 
         def admit() -> None:
             for source, target in directions:
@@ -171,7 +171,7 @@ class Network:
     def heal_all(self) -> None:
         """Remove all network faults."""
         self.firewall_rejects.clear()
-        self.cuts.clear()
+        self.cut_counts.clear()
         self.extra_delay_ms.clear()
         self.flush_stalled()
 
@@ -193,12 +193,12 @@ class Network:
         for message in waiting:
             self._deliver(pipe, message)
 
-    def reset(self, process: Peer, link_id: inputs.LinkId) -> None:
+    def reset_connection(self, process: Peer, link_id: inputs.LinkId) -> None:
         """Reset a connection and notify both ends."""
         pipe = process.pipes.get(link_id)
         if pipe is not None:
-            self._reset_end(pipe.source, pipe.source_link, pipe.source_boot)
-            self._reset_end(pipe.target, pipe.target_link, pipe.target_boot)
+            self._reset_connection_end(pipe.source, pipe.source_link, pipe.source_boot_count)
+            self._reset_connection_end(pipe.target, pipe.target_link, pipe.target_boot_count)
 
     # ---- connections ----
 
@@ -206,38 +206,46 @@ class Network:
         self, process: Peer, link_id: inputs.LinkId, ip: str, port: int | None = None
     ) -> None:
         """Start a connection attempt."""
-        process.connecting[link_id] = []
-        boot, target = process.boot_count, self.addresses.get(ip)
+        process.queued_while_connecting[link_id] = []
+        boot, target = process.boot_count, self.peer_by_address.get(ip)
         if target is None or not target.has_power:
             if self.reports_unreachable:
                 when = self.queue.now + UNREACHABLE_ERROR_DELAY_MS
                 self.queue.push(when, self._fail_connect, process, (boot, link_id))
             return
-        when = self.queue.now + self.delay_ms(process, target) + self.delay_ms(target, process)
+        when = (
+            self.queue.now
+            + self.random_transit_ms(process, target)
+            + self.random_transit_ms(target, process)
+        )
         self.queue.push(when, self._finish_connect, process, (boot, link_id, target, ip, port))
 
     def _fail_connect(self, process: Peer, attempt: tuple[int, inputs.LinkId]) -> None:
         boot, link_id = attempt
-        if process.boot_count == boot and link_id in process.connecting:
-            del process.connecting[link_id]
-            process.receive(inputs.LinkFailed(link_id))
+        if process.boot_count == boot and link_id in process.queued_while_connecting:
+            del process.queued_while_connecting[link_id]
+            process.receive(inputs.ConnectFailed(link_id))
 
     def _finish_connect(
         self, process: Peer, attempt: tuple[int, inputs.LinkId, Peer, str, int | None]
     ) -> None:
         boot, link_id, target, ip, port = attempt
-        if process.boot_count != boot or link_id not in process.connecting or not target.has_power:
+        if (
+            process.boot_count != boot
+            or link_id not in process.queued_while_connecting
+            or not target.has_power
+        ):
             return
         if self.is_cut(process, target) or self.is_cut(target, process):
             return
-        waiting = process.connecting.pop(link_id)
+        waiting = process.queued_while_connecting.pop(link_id)
         is_listening = target.is_up and target.bus_port in (None, port)
         if self.is_rejected(process, target) or not (is_listening or target.has_proxy):
-            self.refused.add((process.index, ip))
-            process.receive(inputs.LinkFailed(link_id, is_refused=True))
+            self.refused_connections.add((process.index, ip))
+            process.receive(inputs.ConnectFailed(link_id, is_refused=True))
             return
         if not process.is_paused:
-            self.refused.discard((process.index, ip))
+            self.refused_connections.discard((process.index, ip))
         if target.resets_connections or not is_listening:
             process.receive(inputs.LinkEstablished(link_id, process.ip))
             process.receive(inputs.LinkClosed(link_id))
@@ -257,7 +265,7 @@ class Network:
 
     def close(self, process: Peer, link_id: inputs.LinkId) -> None:
         """Close one end of a connection. The peer is notified after all pending messages."""
-        process.connecting.pop(link_id, None)
+        process.queued_while_connecting.pop(link_id, None)
         pipe = process.pipes.pop(link_id, None)
         if pipe is not None:
             self._schedule_delivery(pipe, None)
@@ -271,7 +279,7 @@ class Network:
             process.pipes.clear()
         for link_id in list(process.pipes):
             self.close(process, link_id)
-        process.connecting.clear()
+        process.queued_while_connecting.clear()
 
     # ---- packets ----
 
@@ -279,8 +287,8 @@ class Network:
         """Send a message, or queue it if the connection isn't established yet."""
         pipe = process.pipes.get(link_id)
         if pipe is None:
-            if link_id in process.connecting:
-                process.connecting[link_id].append(message)
+            if link_id in process.queued_while_connecting:
+                process.queued_while_connecting[link_id].append(message)
             return
         self.message_count += 1
         if self.transform_message is not None:
@@ -290,11 +298,11 @@ class Network:
         self._schedule_delivery(pipe, message)
 
     def _schedule_delivery(self, pipe: Pipe, message: Any) -> None:
-        delay_ms = self.delay_ms(pipe.source, pipe.target)
-        pipe.arrives_at = max(pipe.arrives_at, self.queue.now + delay_ms)
-        self.queue.push(pipe.arrives_at, self._deliver, pipe, message)
+        delay_ms = self.random_transit_ms(pipe.source, pipe.target)
+        pipe.last_arrival_at = max(pipe.last_arrival_at, self.queue.now + delay_ms)
+        self.queue.push(pipe.last_arrival_at, self._deliver, pipe, message)
 
-    def delay_ms(self, source: Peer, target: Peer) -> int:
+    def random_transit_ms(self, source: Peer, target: Peer) -> int:
         """Return a random transit time for a packet."""
         delay, rng = self.latency_ms, self.queue.rng
         if self.jitter_ms:
@@ -309,7 +317,7 @@ class Network:
 
     def _deliver(self, pipe: Pipe, message: Any) -> None:
         target = pipe.target
-        if pipe.stalled_packets or (self.cuts and self.is_cut(pipe.source, target)):
+        if pipe.stalled_packets or (self.cut_counts and self.is_cut(pipe.source, target)):
             if not pipe.stalled_packets:
                 self.stalled_pipes.append(pipe)
             pipe.stalled_packets += (message,)
@@ -317,7 +325,7 @@ class Network:
         if not target.has_power:
             return
         reverse_pipe = target.pipes.get(pipe.target_link)
-        if target.boot_count != pipe.target_boot or reverse_pipe is None:
+        if target.boot_count != pipe.target_boot_count or reverse_pipe is None:
             if message is not None:
                 self._send_reset(pipe)
             return
@@ -330,13 +338,13 @@ class Network:
     def _send_reset(self, pipe: Pipe) -> None:
         if self.is_cut(pipe.target, pipe.source):
             return
-        when = self.queue.now + self.delay_ms(pipe.target, pipe.source)
-        end = (pipe.source_link, pipe.source_boot)
+        when = self.queue.now + self.random_transit_ms(pipe.target, pipe.source)
+        end = (pipe.source_link, pipe.source_boot_count)
         self.queue.push(when, self._on_reset, pipe.source, end)
 
     def _on_reset(self, process: Peer, end: tuple[inputs.LinkId, int]) -> None:
-        self._reset_end(process, *end)
+        self._reset_connection_end(process, *end)
 
-    def _reset_end(self, process: Peer, link_id: inputs.LinkId, boot: int) -> None:
+    def _reset_connection_end(self, process: Peer, link_id: inputs.LinkId, boot: int) -> None:
         if process.boot_count == boot and process.pipes.pop(link_id, None) is not None:
             process.receive(inputs.LinkClosed(link_id))

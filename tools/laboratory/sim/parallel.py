@@ -12,9 +12,9 @@ from typing import Final, TypeVar
 
 from attrs import frozen
 
-from .verdict import Outcome, Verdict
+from .verdict import SimulationOutcome, Verdict
 
-T = TypeVar("T", bound=Outcome)
+T = TypeVar("T", bound=SimulationOutcome)
 
 #: Seeds that are longer than this or contain letters, such as commit hashes, are hashed.
 MAX_SEED_DIGITS: Final = 9
@@ -22,15 +22,17 @@ PROGRESS_INTERVAL_SECONDS: Final = 2.0
 
 
 @frozen
-class Job:
+class SimulationJob:
     """The description of a run that is sent to a worker process."""
 
     seed: int
     node_count: int | None
-    overrides: tuple[tuple[str, object], ...]
+    option_overrides: tuple[tuple[str, object], ...]
 
 
-def add_options(parser: ArgumentParser, faults: Mapping[str, str], bugs: Iterable[str]) -> None:
+def add_shared_options(
+    parser: ArgumentParser, faults: Mapping[str, str], bugs: Iterable[str]
+) -> None:
     """Add the options that all simulators share."""
     add = parser.add_argument
     add("--seed", default="0", help="the first seed: a number, or any string such as a commit hash")
@@ -72,7 +74,9 @@ def parse_seed(text: str) -> int:
     return int.from_bytes(hashlib.blake2b(text.encode(), digest_size=4).digest(), "big")
 
 
-def _iter_outcomes(run_job: Callable[[Job], T], jobs: list[Job], process_count: int) -> Iterator[T]:
+def _iter_outcomes(
+    run_job: Callable[[SimulationJob], T], jobs: list[SimulationJob], process_count: int
+) -> Iterator[T]:
     if process_count == 1:
         yield from map(run_job, jobs)
         return
@@ -81,8 +85,8 @@ def _iter_outcomes(run_job: Callable[[Job], T], jobs: list[Job], process_count: 
 
 
 def run_jobs(
-    run_job: Callable[[Job], T],
-    jobs: list[Job],
+    run_job: Callable[[SimulationJob], T],
+    jobs: list[SimulationJob],
     process_count: int,
     on_outcome: Callable[[T], object] = lambda outcome: None,
 ) -> int:
@@ -97,8 +101,8 @@ def run_jobs(
         verdicts[result.verdict] += 1
         simulated_ms += result.simulated_ms
         if result.verdict is not Verdict.OK:
-            failures[result.checker] += 1
-            print(result.line, flush=True)
+            failures[result.failed_checker] += 1
+            print(result.summary_line, flush=True)
             if result.details:
                 print(result.details)
         if time.monotonic() - reported_at > PROGRESS_INTERVAL_SECONDS:

@@ -19,17 +19,17 @@ from ....gossip.messages import NodeId, slot_ranges
 from ....gossip.outputs import (
     BecomePrimary,
     BecomeReplica,
-    Change,
     Connect,
     DeleteKeys,
     FlushData,
+    NodeStateChange,
     Outputs,
     PauseWrites,
     PhaseChanged,
     UnpauseWrites,
 )
 from ....gossip.state import Node
-from ....slots.history import NO_TIP, Tip
+from ....slots.history import NO_TIP, BranchTip
 from .clock import Clocks
 from .data import DataChange, Dataset
 from .disk import FakeDisk
@@ -50,7 +50,7 @@ class Environment(Protocol):
         """The options of the run."""
 
     @property
-    def node_bits(self) -> NodeBitIndex:
+    def node_bit_index(self) -> NodeBitIndex:
         """A table shared by all nodes to save memory and time. It leaks no cluster state."""
 
     @property
@@ -70,7 +70,7 @@ class Environment(Protocol):
     def after_tick(self, process: "Process") -> None:
         """Called after a tick or a command, before its outputs are applied."""
 
-    def inspect(self, process: "Process", outputs: Outputs) -> None:
+    def on_outputs(self, process: "Process", outputs: Outputs) -> None:
         """Called after nodes.conf is written, before the other outputs are applied."""
 
 
@@ -99,7 +99,7 @@ class Process(Peer):
     #: Whether the node is still loading its data.
     is_loading: bool = False
     #: Client writes are paused until this time on the node's clock.
-    paused_until: int | None = None
+    writes_paused_until: int | None = None
     holds_writes: bool = False
 
     @property
@@ -109,13 +109,13 @@ class Process(Peer):
 
     # ---- LocalData ----
 
-    def offset(self) -> int:
+    def replication_offset(self) -> int:
         """Return the replication offset, or 0 for a replica that hasn't synced yet."""
         return self.data.offset if self.primary_id is None or self.is_synced else 0
 
-    def tip(self) -> Tip | None:
+    def history_tip(self) -> BranchTip | None:
         """Return a tip for the offset. The model has no terms, so it ranks copies by offset."""
-        return None if self.is_loading else NO_TIP._replace(offset=self.offset())
+        return None if self.is_loading else NO_TIP._replace(offset=self.replication_offset())
 
     def primary_silence_ms(self) -> int | None:
         """Return how long the link to the primary has been down, or None if not synced."""
@@ -123,7 +123,7 @@ class Process(Peer):
             return None
         return 0 if self.link_down_since is None else self.world.queue.now - self.link_down_since
 
-    def stream_silence_ms(self) -> int | None:
+    def current_primary_silence_ms(self) -> int | None:
         """Return the same as `primary_silence_ms`, since the model notices a dead link at once."""
         return self.primary_silence_ms()
 
@@ -131,7 +131,7 @@ class Process(Peer):
         """Return None. The model has no replica acknowledgments, so a primary relies on the bus."""
         return None
 
-    def keys_in_slot(self, slot: int) -> int:
+    def count_keys_in_slot(self, slot: int) -> int:
         """Return the number of keys in a slot."""
         return self.data.count_keys_in_slot(slot)
 
@@ -155,20 +155,20 @@ class Process(Peer):
 
     def start(self, now: int) -> None:
         """Start the process from the state on its disk."""
-        self.begin()
+        self.start_offset()
         self.up_since = now
         self.primary_id, self.is_synced, self.sync_ends_at = None, False, None
-        self.link_down_since = self.paused_until = None
+        self.link_down_since = self.writes_paused_until = None
         self.holds_writes = False
         self.core = GossipCore(
             self.config,
             self.rng(),
             self,
             self.clock.monotonic(now),
-            stored=self.disk.durable,
+            stored=self.disk.synced_content,
             wall_offset_ms=self.clock.wall_offset_ms,
             check_all=self.world.checks_all_invariants,
-            numbers=self.world.node_bits,
+            numbers=self.world.node_bit_index,
         )
         self.apply_outputs(self.core.start(self.clock.monotonic(now)))
 
@@ -187,10 +187,10 @@ class Process(Peer):
         self.world.after_tick(self)
         self.apply_outputs(outputs)
 
-    def command(self, request: Request) -> CommandResult:
+    def run_command(self, request: Request) -> CommandResult:
         """Run an operator's command and return the reply."""
         now = self.clock.monotonic(self.world.queue.now)
-        answer, outputs = self.core.command(request, now)
+        answer, outputs = self.core.run_command(request, now)
         self.world.after_tick(self)
         self.apply_outputs(outputs)
         return answer
@@ -198,21 +198,21 @@ class Process(Peer):
     def apply_outputs(self, outputs: Outputs) -> None:
         """Apply the core's outputs in the required order, starting with the disk write."""
         world = self.world
-        if outputs.save is not None:
-            self.disk.write(outputs.save, world.queue.now, must_sync=outputs.must_sync)
-        if outputs.events or outputs.save is not None or outputs.send:
-            world.inspect(self, outputs)
+        if outputs.state_to_save is not None:
+            self.disk.write(outputs.state_to_save, world.queue.now, must_sync=outputs.must_fsync)
+        if outputs.events or outputs.state_to_save is not None or outputs.packets_to_send:
+            world.on_outputs(self, outputs)
         for change in outputs.changes:
-            self.apply(change)
-        for send in outputs.send:
+            self.apply_change(change)
+        for send in outputs.packets_to_send:
             world.network.send(self, send.link_id, send.message)
-        for order in outputs.links:
+        for order in outputs.link_actions:
             if isinstance(order, Connect):
                 world.network.connect(self, order.link_id, order.ip, order.cport)
             else:
                 world.network.close(self, order.link_id)
 
-    def apply(self, change: Change) -> None:
+    def apply_change(self, change: NodeStateChange) -> None:
         """Apply a change to the node."""
         now = self.world.queue.now
         match change:
@@ -224,11 +224,11 @@ class Process(Peer):
                 self.primary_id, self.is_synced, self.sync_ends_at = None, False, None
                 self.data.start_new_history(f"{self.node_id} {self.boot_count} {now}")
             case FlushData():
-                self.data = Dataset(f"{self.node_id} {self.boot_count} {now}", start=0)
+                self.data = Dataset(f"{self.node_id} {self.boot_count} {now}", start_offset=0)
             case PauseWrites():
-                self.paused_until = change.until
+                self.writes_paused_until = change.until
             case UnpauseWrites():
-                self.paused_until = None
+                self.writes_paused_until = None
             case PhaseChanged():
                 self.holds_writes = change.phase is Phase.FENCED
             case DeleteKeys():
@@ -239,7 +239,7 @@ class Process(Peer):
     def delete_keys(self, slots: bytes, now: int) -> None:
         """Delete the keys in the given slots."""
         for first, last in slot_ranges(slots):
-            for slot in [slot for slot in self.data.slots if first <= slot <= last]:
+            for slot in [slot for slot in self.data.writes_by_slot if first <= slot <= last]:
                 self.data.append(DataChange(now, slot, is_removal=True))
 
     # ---- serving ----
@@ -254,9 +254,9 @@ class Process(Peer):
         """Return whether writes are paused by a manual failover or a loss of contact."""
         if self.holds_writes:
             return True
-        if self.paused_until is None:
+        if self.writes_paused_until is None:
             return False
-        if self.clock.monotonic(self.world.queue.now) > self.paused_until:
-            self.paused_until = None
+        if self.clock.monotonic(self.world.queue.now) > self.writes_paused_until:
+            self.writes_paused_until = None
             return False
         return True

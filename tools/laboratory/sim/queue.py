@@ -21,13 +21,13 @@ class EventQueue:
     rng: random.Random
     now: int = 0
     #: The scheduled events, keyed by the millisecond in which they're due.
-    scheduled: dict[int, list[tuple[Action, Any, Any]]] = Factory(dict)
+    events_by_time: dict[int, list[tuple[Action, Any, Any]]] = Factory(dict)
 
     def push(self, when: int, action: Action, first: object, second: object) -> None:
         """Schedule `action(first, second)` to run at time `when`."""
-        entries = self.scheduled.get(when)
+        entries = self.events_by_time.get(when)
         if entries is None:
-            self.scheduled[when] = [(action, first, second)]
+            self.events_by_time[when] = [(action, first, second)]
         else:
             entries.append((action, first, second))
 
@@ -36,6 +36,6 @@ class EventQueue:
         for now in range(self.now, until + 1):
             self.now = now
             # An action may schedule further events for the current millisecond.
-            while entries := self.scheduled.pop(now, None):
+            while entries := self.events_by_time.pop(now, None):
                 for action, first, second in entries:
                     action(first, second)

@@ -12,7 +12,7 @@ from .process import Process
 
 def maybe_reachable_primary(process: Process, network: Network) -> Process | None:
     """Return the replica's primary if replication from it is currently possible."""
-    source = network.addresses.get(process.primary_ip)
+    source = network.peer_by_address.get(process.primary_ip)
     if not isinstance(source, Process) or source.node_id != process.primary_id:
         return None
     if not source.is_responsive:
@@ -49,5 +49,5 @@ def tick_replication(process: Process, network: Network, lag_ms: int, full_sync_
         process.data = source.data.copy_for_full_sync()
     process.is_synced, process.sync_ends_at, process.link_down_since = True, None, None
     has_advanced = process.data.replicate_from(source.data, now - lag_ms)
-    if has_advanced and process.core.state.manual is not None:
+    if has_advanced and process.core.state.manual_failover is not None:
         process.receive(ReplicationProgressed())

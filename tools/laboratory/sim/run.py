@@ -14,33 +14,33 @@ from typing import Final
 
 from attrs import Factory, define
 
-from .bug_injection import inject_bugs, skip_assertions
+from .bug_injection import disable_core_assertions, inject_bugs
 from .bugs import BUGS
 from .checkers import all_checkers
 from .clients import SimulatedClients
 from .connected import start_connected
 from .drills import DRILLS
-from .faults import Faults
+from .faults import FaultInjector
 from .process import Process
 from .swarm import RunOptions
 from .trace import format_trace_line
-from .verdict import NotConverged, Outcome, Verdict
+from .verdict import NotConverged, SimulationOutcome, Verdict
 from .world import World
 
 POLL_INTERVAL_MS: Final = 100
-NODES_PER_POLL: Final = 25
+POLL_SLOWDOWN_NODE_COUNT: Final = 25
 #: How long a primary must be without replicas before another shard's replica migrates to it.
 REPLICA_MIGRATION_DELAY_MS: Final = 5_000
 
 
 @define(eq=False)
-class ClusterOutcome(Outcome):
+class ClusterOutcome(SimulationOutcome):
     """The result of a gossip simulation."""
 
     phase: str = ""
-    decision_count: int = 0
+    gossip_event_count: int = 0
     write_count: int = 0
-    refused_count: int = 0
+    refused_write_count: int = 0
     permitted_loss_count: int = 0
     #: How long the cluster took to converge after the faults ended.
     recovery_ms: int | None = None
@@ -53,9 +53,9 @@ class ClusterOutcome(Outcome):
         moment = f"after {self.simulated_ms / 1000:.1f} s"
         match self.verdict:
             case Verdict.UNSAFE:
-                return f"A guarantee was violated {moment}: {self.text}."
+                return f"A guarantee was violated {moment}: {self.failure_message}."
             case Verdict.STUCK:
-                return f"The cluster had not recovered {moment}: {self.text}."
+                return f"The cluster had not recovered {moment}: {self.failure_message}."
         sentence = "The cluster met all guarantees"
         if self.recovery_ms is not None:
             sentence += f", and recovered within {self.recovery_ms / 1000:.1f} s of the last fault"
@@ -65,7 +65,7 @@ class ClusterOutcome(Outcome):
         return f"{sentence}."
 
     @property
-    def line(self) -> str:
+    def summary_line(self) -> str:
         """A one-line summary."""
         if self.verdict is Verdict.OK:
             healed = "-" if self.recovery_ms is None else f"{self.recovery_ms} ms"
@@ -73,7 +73,7 @@ class ClusterOutcome(Outcome):
             return f"seed {self.seed}: ok (healed in {healed}, failover in {failover})"
         return (
             f"seed {self.seed}: {self.verdict.name} in phase {self.phase} at "
-            f"{self.simulated_ms} ms: {self.checker}: {self.text}"
+            f"{self.simulated_ms} ms: {self.failed_checker}: {self.failure_message}"
         )
 
 
@@ -85,7 +85,7 @@ class Run:
         self.outcome = ClusterOutcome(options.seed)
         self.world = World(options, all_checkers)
         self.clients = SimulatedClients(self.world)
-        self.faults = Faults(self.world)
+        self.faults = FaultInjector(self.world)
         if options.starts_connected:
             start_connected(self.world)
 
@@ -93,22 +93,25 @@ class Run:
         """Run the simulation and return its outcome."""
         outcome, world = self.outcome, self.world
         bug = self.options.bug
-        with outcome.capture_verdict(), inject_bugs(*([BUGS[bug], skip_assertions] if bug else [])):
+        with (
+            outcome.capture_verdict(),
+            inject_bugs(*([BUGS[bug], disable_core_assertions] if bug else [])),
+        ):
             self._run_phases()
         outcome.simulated_ms = world.queue.now
-        outcome.decision_count = len(world.record)
+        outcome.gossip_event_count = len(world.event_trace)
         outcome.message_count = world.network.message_count
-        outcome.write_count = len(world.writes)
-        outcome.refused_count = self.clients.refused
+        outcome.write_count = len(world.acknowledged_writes)
+        outcome.refused_write_count = self.clients.refused_write_count
         outcome.permitted_loss_count = sum(
-            bool(write.permitted_loss_reason) for write in world.writes
+            bool(write.permitted_loss_reason) for write in world.acknowledged_writes
         )
         return outcome
 
-    def digest(self) -> str:
+    def event_fingerprint(self) -> str:
         """Return a hash of all recorded events. Identical runs have the same hash."""
         found = hashlib.blake2b(digest_size=8)
-        for entry in self.world.record:
+        for entry in self.world.event_trace:
             found.update(format_trace_line(self.world, *entry).encode())
         return found.hexdigest()
 
@@ -119,7 +122,7 @@ class Run:
 
     def _run_phases(self) -> None:
         options, world = self.options, self.world
-        election_timeout_ms = options.patience_ms
+        election_timeout_ms = options.election_timeout_ms
         # All nodes are already members. Allow for connecting, pinging and the primaries' start
         # delay.
         self._start_phase("start")
@@ -128,7 +131,7 @@ class Run:
         self.clients.start()
         if options.drill:
             self._start_phase("drill")
-            world.record_disturbance()
+            world.record_fault_change()
             DRILLS[options.drill](world, self.faults)
         if not options.skips_faults and options.faults:
             self._start_phase("safety")
@@ -146,7 +149,7 @@ class Run:
                 self.outcome.recovery_ms = self._run_until_converged(timeout_ms)
             except NotConverged:
                 # As with Redis, an abandoned slot migration may need manual repair.
-                if not self.faults.operators.fix():
+                if not self.faults.operators.repair_cluster():
                     raise
                 self.outcome.recovery_ms = self._run_until_converged(timeout_ms)
         if options.kill_fraction:
@@ -162,7 +165,7 @@ class Run:
         """Run until the cluster has converged, and return how long that took."""
         started_at = self.world.queue.now
         # Comparing all views takes quadratic time, so poll large clusters less often.
-        poll_ms = POLL_INTERVAL_MS * max(1, self.options.node_count // NODES_PER_POLL)
+        poll_ms = POLL_INTERVAL_MS * max(1, self.options.node_count // POLL_SLOWDOWN_NODE_COUNT)
         while True:
             self.world.run(poll_ms)
             unsettled = self._not_converged_reason()
@@ -184,7 +187,7 @@ class Run:
         world, options = self.world, self.options
         # Wait for earlier votes, failure reports and FAIL flags to expire.
         if self.outcome.recovery_ms is not None:
-            world.run(4 * options.patience_ms + 1_000)
+            world.run(4 * options.election_timeout_ms + 1_000)
         owners = [process for process in world.live_processes() if process.myself.slot_mask]
         victims = [process for process in owners if self._has_in_sync_replica(process)]
         requested_count = max(1, round(options.kill_fraction * len(owners)))
@@ -205,13 +208,14 @@ class Run:
                 raise NotConverged("failover-time", self._unserved_slot_errors()[0])
         self.outcome.failover_ms.append(world.queue.now - started_at)
         self._run_until_converged(
-            8 * options.patience_ms + 2 * (REPLICA_MIGRATION_DELAY_MS + options.full_sync_ms)
+            8 * options.election_timeout_ms
+            + 2 * (REPLICA_MIGRATION_DELAY_MS + options.full_sync_ms)
         )
 
     def _failover_limit_ms(self, count: int) -> int:
         """Return the time limit for `count` concurrent failovers."""
         options = self.options
-        slack_ms = 16 * self.world.max_delay_ms
+        slack_ms = 16 * self.world.max_packet_delay_ms
         # Detecting a silent machine takes up to 1.5 timeouts, but here its connections are reset.
         return options.node_timeout_ms * 5 // 4 + 600 + slack_ms + count * 800
 

@@ -11,7 +11,7 @@ from typing import Any, Final, cast
 
 from attrs import evolve, fields, frozen
 
-FAULTS: Final[Mapping[str, str]] = {
+FAULT_DESCRIPTIONS: Final[Mapping[str, str]] = {
     "kill": "a process dies and comes back; unsynced writes of its nodes.conf may be lost",
     "power": "a machine is off for a while: packets to it vanish without an error",
     "pause": "a process freezes (SIGSTOP), but its connections stay open",
@@ -41,7 +41,7 @@ FAULTS: Final[Mapping[str, str]] = {
     "shutdown": "all nodes are stopped one by one, and started again",
 }
 #: The faults that exercise `gossip/fast_failure.py`.
-REFUSAL_FAULTS: Final = ("reject", "restart", "proxy", "new-bus-port", "shutdown")
+CONNECTION_REFUSAL_FAULTS: Final = ("reject", "restart", "proxy", "new-bus-port", "shutdown")
 
 #: Elections use a timeout of at least one second, regardless of the node timeout.
 MIN_ELECTION_TIMEOUT_MS: Final = 1_000
@@ -69,7 +69,7 @@ class RunOptions:
     reports_unreachable: bool
     clock_skew_ppm: int
     #: How long an unsynced write remains at risk of being lost in a crash.
-    flush_ms: int
+    disk_flush_delay_ms: int
     #: Whether messages are encoded and decoded with the real bus protocol.
     uses_wire_format: bool
     write_interval_ms: int
@@ -97,7 +97,7 @@ class RunOptions:
     bug: str = ""
 
     @property
-    def patience_ms(self) -> int:
+    def election_timeout_ms(self) -> int:
         """The timeout that elections use."""
         return max(self.node_timeout_ms, MIN_ELECTION_TIMEOUT_MS)
 
@@ -106,7 +106,7 @@ class RunOptions:
         """The first slot of each primary, followed by the total number of slots."""
         return tuple(16_384 * i // self.primary_count for i in range(self.primary_count + 1))
 
-    def lines(self) -> list[str]:
+    def display_lines(self) -> list[str]:
         """Format the options for display, one per line."""
         found = []
         for option in fields(type(self)):
@@ -124,7 +124,11 @@ def draw(seed: int, overrides: Mapping[str, object] | None = None) -> RunOptions
     replica_count = rng.randrange(primary_count, primary_count + 3)
     timeout_ms = rng.choice((500, 500, 1_000, 1_000, 2_000))
     # Combined with other faults, "wipe-primary" would excuse the loss of almost any write.
-    kinds = [kind for kind in FAULTS if kind != "wipe-primary" and kind not in REFUSAL_FAULTS]
+    kinds = [
+        kind
+        for kind in FAULT_DESCRIPTIONS
+        if kind != "wipe-primary" and kind not in CONNECTION_REFUSAL_FAULTS
+    ]
     faults = rng.sample(kinds, rng.randrange(2, 7))
     options = RunOptions(
         seed=seed,
@@ -142,7 +146,7 @@ def draw(seed: int, overrides: Mapping[str, object] | None = None) -> RunOptions
         loss_percent=rng.choice((0, 0, 1, 5)),
         reports_unreachable=rng.random() < 0.5,
         clock_skew_ppm=rng.choice((0, 100, 10_000)),
-        flush_ms=rng.choice((0, 100, 1_000, 10_000)),
+        disk_flush_delay_ms=rng.choice((0, 100, 1_000, 10_000)),
         uses_wire_format=rng.random() < 0.1,
         write_interval_ms=rng.choice((25, 50, 100)),
         replication_lag_ms=rng.choice((0, 10, 200)),
@@ -161,7 +165,7 @@ def draw(seed: int, overrides: Mapping[str, object] | None = None) -> RunOptions
             suspect_on_refusal=True,
             redis_like_count=rng.choice((0,) * 9 + (1,)),
             prefers_restart_count=rng.choice((0,) * 8 + (1, 3)),
-            faults=(*options.faults, *rng.sample(REFUSAL_FAULTS, rng.randrange(2))),
+            faults=(*options.faults, *rng.sample(CONNECTION_REFUSAL_FAULTS, rng.randrange(2))),
         )
     return with_overrides(options, overrides)
 

@@ -26,7 +26,7 @@ class RunError(Exception):
 
     def __init__(self, checker: str, text: str) -> None:
         super().__init__(f"{checker}: {text}")
-        self.checker = checker
+        self.checker_name = checker
         self.text = text
 
 
@@ -43,23 +43,23 @@ class NotConverged(RunError):  # noqa: N818 - it is what it says
 
 
 @define(eq=False)
-class Outcome:
+class SimulationOutcome:
     """The result of a run."""
 
     seed: int
     verdict: Verdict = Verdict.OK
-    checker: str = ""
-    text: str = ""
+    failed_checker: str = ""
+    failure_message: str = ""
     details: str = ""
     simulated_ms: int = 0
     message_count: int = 0
 
     @property
-    def line(self) -> str:
+    def summary_line(self) -> str:
         """A one-line summary."""
         return (
             f"seed {self.seed}: {self.verdict.name} at {self.simulated_ms} ms: "
-            f"{self.checker}: {self.text}"
+            f"{self.failed_checker}: {self.failure_message}"
         )
 
     @contextmanager
@@ -69,10 +69,10 @@ class Outcome:
             yield
         except RunError as failure:
             self.verdict = failure.verdict
-            self.checker, self.text = failure.checker, failure.text
+            self.failed_checker, self.failure_message = failure.checker_name, failure.text
         except Exception as failure:  # any exception from the core counts as a failure
             self.verdict = Verdict.UNSAFE
-            self.checker, self.text = "crash", repr(failure)
+            self.failed_checker, self.failure_message = "crash", repr(failure)
             if isinstance(failure, BrokenInvariant):
-                self.checker, self.text = "invariants", str(failure)
+                self.failed_checker, self.failure_message = "invariants", str(failure)
             self.details = traceback.format_exc()

@@ -7,7 +7,7 @@ from ....gossip.inputs import LinkId
 from ....gossip.messages import Message
 from ....gossip.outputs import Outputs
 from .process import Process
-from .writes import Write
+from .writes import AcknowledgedWrite
 
 
 class Watcher:
@@ -15,9 +15,9 @@ class Watcher:
 
     name: ClassVar[str] = ""
     #: The event types for which `on_event` is called.
-    events: ClassVar[tuple[type, ...]] = ()
+    event_types: ClassVar[tuple[type, ...]] = ()
 
-    def on_built(self) -> None:
+    def on_world_built(self) -> None:
         """Called after all nodes have been created, before any of them starts."""
 
     def before_message(self, process: Process, link_id: LinkId, message: Message) -> None:
@@ -33,9 +33,9 @@ class Watcher:
         """Called after nodes.conf is written, before packets are sent and changes applied."""
 
     def on_event(self, process: Process, event: Event, outputs: Outputs) -> None:
-        """Called for each event listed in `events`, with the outputs of the same step."""
+        """Called for each event listed in `event_types`, with the outputs of the same step."""
 
-    def on_write(self, write: Write) -> None:
+    def on_write(self, write: AcknowledgedWrite) -> None:
         """Called when a write is acknowledged."""
 
     def not_converged_reason(self) -> str | None:

@@ -30,7 +30,7 @@ from .queue import EventQueue
 from .replication import tick_replication
 from .swarm import RunOptions
 from .watcher import Watcher
-from .writes import Write
+from .writes import AcknowledgedWrite
 
 PORT: Final = 6_379
 BUS_PORT: Final = 16_379
@@ -61,35 +61,35 @@ class World:
             options.reports_unreachable,
             _encode_and_decode if options.uses_wire_format else None,
         )
-        self.node_bits = NodeBitIndex()
+        self.node_bit_index = NodeBitIndex()
         #: Whether the cores check all their invariants after each step, which is slow.
         self.checks_all_invariants = options.node_count <= 12 and options.seed % 8 == 0
-        self.record: list[tuple[int, int, Event]] = []
-        self.writes: list[Write] = []
+        self.event_trace: list[tuple[int, int, Event]] = []
+        self.acknowledged_writes: list[AcknowledgedWrite] = []
         #: When a fault last started or ended.
-        self.disturbed_at = 0
-        self.active_faults = 0
+        self.last_fault_change_at = 0
+        self.active_fault_count = 0
         #: Slots whose migration was abandoned or overlapped with a fault.
-        self.disturbed_slots: set[int] = set()
+        self.interrupted_migration_slots: set[int] = set()
         #: Slots that operators assigned to each node with SETSLOT, as opposed to via gossip.
         self.manually_assigned_slots: dict[NodeId, int] = {}
         #: Election winners that `faults` hasn't processed yet.
         self.election_winners: list[Process] = []
         self.processes: list[Process] = []
         #: The indexes of the nodes that are down or paused.
-        self.stopped: set[int] = set()
-        self.by_id: dict[NodeId, Process] = {}
+        self.down_or_paused_indexes: set[int] = set()
+        self.processes_by_id: dict[NodeId, Process] = {}
         self.checkers = make_watchers(self)
-        self._bind_checkers()
-        self._build()
+        self._subscribe_checkers()
+        self._create_initial_nodes()
 
     # ---- building ----
 
-    def _bind_checkers(self) -> None:
+    def _subscribe_checkers(self) -> None:
         """Subscribe each checker to its events, since most only need a few kinds."""
         self._on_event: dict[type, list[Watcher]] = {}
         for checker in self.checkers:
-            for kind in checker.events:
+            for kind in checker.event_types:
                 self._on_event.setdefault(kind, []).append(checker)
 
         def overriding(method: str) -> list[Watcher]:
@@ -102,43 +102,43 @@ class World:
         self._on_outputs = [c.on_outputs for c in overriding("on_outputs")]
         self._on_write = [c.on_write for c in overriding("on_write")]
 
-    def _build(self) -> None:
+    def _create_initial_nodes(self) -> None:
         options = self.options
         rng = random.Random(f"build {options.seed}")
         ids = [f"{rng.getrandbits(160):040x}" for _ in range(options.node_count)]
         shards = [f"{rng.getrandbits(160):040x}" for _ in range(options.primary_count)]
         primaries = [
-            i if i < options.primary_count else self._primary_index(i, rng)
+            i if i < options.primary_count else self._choose_primary_index(i, rng)
             for i in range(options.node_count)
         ]
         stored = [
-            self._stored_node(i, ids, primaries, shards[primaries[i]])
+            self._build_nodes_conf_entry(i, ids, primaries, shards[primaries[i]])
             for i in range(options.node_count)
         ]
         for index in range(options.node_count):
             myself = evolve(stored[index], flags=stored[index].flags | NodeFlag.MYSELF)
             nodes = (myself, *stored[:index], *stored[index + 1 :])
             disk = StoredCluster(nodes, options.primary_count, 0)
-            self.add(self._create_process(index, disk, rng, ids[primaries[index]]))
+            self.add_process(self._create_process(index, disk, rng, ids[primaries[index]]))
         for checker in self.checkers:
-            checker.on_built()
+            checker.on_world_built()
         if not options.starts_connected:
             for process in self.processes:
                 when = rng.randrange(STARTUP_SPREAD_MS)
                 self.queue.push(when, self.start, process, 1)
 
-    def add(self, process: Process) -> None:
+    def add_process(self, process: Process) -> None:
         """Add a node without starting it."""
         self.processes.append(process)
-        self.by_id[process.node_id] = process
-        self.network.addresses[process.ip] = process
+        self.processes_by_id[process.node_id] = process
+        self.network.peer_by_address[process.ip] = process
 
-    def _primary_index(self, index: int, rng: random.Random) -> int:
+    def _choose_primary_index(self, index: int, rng: random.Random) -> int:
         count = self.options.primary_count
         # Give each primary one replica, and assign the rest randomly.
         return index - count if index < 2 * count else rng.randrange(count)
 
-    def _stored_node(
+    def _build_nodes_conf_entry(
         self, index: int, ids: list[NodeId], primaries: list[int], shard_id: NodeId
     ) -> StoredNode:
         primary = primaries[index]
@@ -148,7 +148,7 @@ class World:
             mask = (1 << bounds[index + 1]) - (1 << bounds[index])
         return StoredNode(
             node_id=ids[index],
-            ip=_address(index),
+            ip=_ip_for_index(index),
             port=PORT,
             cport=BUS_PORT,
             flags=NodeFlag.PRIMARY if primary == index else NodeFlag.REPLICA,
@@ -166,28 +166,28 @@ class World:
             PORT,
             BUS_PORT,
             node_timeout_ms=options.node_timeout_ms,
-            announce_ip=_address(index) if options.announces_address else "",
+            announce_ip=_ip_for_index(index) if options.announces_address else "",
             replica_validity_factor=options.replica_validity_factor,
             migration_barrier=options.migration_barrier,
             allow_replica_migration=options.allow_replica_migration,
             replicas_vote=options.replicas_vote,
             require_full_coverage=options.require_full_coverage,
             ping_interval_ms=options.ping_interval_ms,
-            suspect_on_refusal=options.suspect_on_refusal
+            suspects_on_refused_connect=options.suspect_on_refusal
             and index < options.node_count - options.redis_like_count,
-            prefers_restart=index < options.prefers_restart_count,
+            prefers_restart_to_failover=index < options.prefers_restart_count,
         )
         skew = options.clock_skew_ppm
         clock = Clocks(rng.randrange(10_000_000), rng.randrange(-skew, skew + 1))
-        disk = FakeDisk(stored, options.flush_ms)
+        disk = FakeDisk(stored, options.disk_flush_delay_ms)
         data = Dataset(history)
         node_id = stored.myself.node_id
-        name, ip = f"n{index + 1}", _address(index)
+        name, ip = f"n{index + 1}", _ip_for_index(index)
         return Process(index, name, ip, self, config, clock, disk, data, node_id)
 
     def start(self, process: Process, first_tick_ms: int) -> None:
         """Start a process, and schedule its first tick after `first_tick_ms`."""
-        self.stopped.discard(process.index)
+        self.down_or_paused_indexes.discard(process.index)
         process.start(self.queue.now)
         self.queue.push(self.queue.now + first_tick_ms, self._tick, process, process.boot_count)
 
@@ -210,19 +210,22 @@ class World:
 
     # --- fault injection --------------------------------------------------------------------------
 
-    def record_disturbance(self) -> None:
+    def record_fault_change(self) -> None:
         """Record that a fault has just started or ended."""
-        self.disturbed_at = self.queue.now
+        self.last_fault_change_at = self.queue.now
 
     def is_fault_free_for(self, duration_ms: int) -> bool:
         """Return whether there have been no faults, other than clean kills, for this long."""
-        return self.active_faults == 0 and self.queue.now - self.disturbed_at >= duration_ms
+        return (
+            self.active_fault_count == 0
+            and self.queue.now - self.last_fault_change_at >= duration_ms
+        )
 
     def kill(self, process: Process, *, power_loss: bool = False) -> None:
         """Kill a process. With `power_loss`, its machine goes down too and stops responding."""
         if not process.is_up:
             return
-        self.stopped.add(process.index)
+        self.down_or_paused_indexes.add(process.index)
         process.down_since = self.queue.now
         process.disk.crash(self.queue.now, self.rng)
         self.network.kill(process, power_loss=power_loss)
@@ -235,22 +238,22 @@ class World:
     def pause(self, process: Process) -> None:
         """Freeze a process."""
         process.is_paused = process.is_up
-        self.stopped.add(process.index)
+        self.down_or_paused_indexes.add(process.index)
 
     def resume(self, process: Process) -> None:
         """Resume a paused process, which then handles its queued events."""
         if not process.is_paused:
             return
-        self.stopped.discard(process.index)
+        self.down_or_paused_indexes.discard(process.index)
         process.up_since = self.queue.now
         process.resume()
 
-    def move(self, process: Process, ip: str) -> None:
+    def change_address(self, process: Process, ip: str) -> None:
         """Change the address of a process that is down."""
-        if self.network.addresses.get(process.ip) is process:
-            del self.network.addresses[process.ip]
+        if self.network.peer_by_address.get(process.ip) is process:
+            del self.network.peer_by_address[process.ip]
         process.ip = ip
-        self.network.addresses[ip] = process
+        self.network.peer_by_address[ip] = process
         if self.options.announces_address:
             process.config = evolve(process.config, announce_ip=ip)
 
@@ -266,8 +269,8 @@ class World:
             process.resets_connections = process.has_proxy = process.is_loading = False
             self.resume(process)
             self.start_if_down(process)
-        self.active_faults = 0
-        self.record_disturbance()
+        self.active_fault_count = 0
+        self.record_fault_change()
 
     # --- ground truth -----------------------------------------------------------------------------
 
@@ -288,17 +291,21 @@ class World:
     def reaches_quorum(self, process: Process) -> bool:
         """Return whether a node can hear from a majority of the voters in its view."""
         state = process.core.state
-        is_fully_connected = not (self.network.cuts or self.network.firewall_rejects)
-        if is_fully_connected and len(state.voters) - len(self.stopped) >= state.quorum:
+        is_fully_connected = not (self.network.cut_counts or self.network.firewall_rejects)
+        if (
+            is_fully_connected
+            and len(state.voters) - len(self.down_or_paused_indexes) >= state.quorum
+        ):
             return True
         reachable_count = sum(
-            node_id == process.node_id or self.can_communicate(process, self.by_id[node_id])
+            node_id == process.node_id
+            or self.can_communicate(process, self.processes_by_id[node_id])
             for node_id in state.voters
         )
         return reachable_count >= state.quorum
 
     @property
-    def max_delay_ms(self) -> int:
+    def max_packet_delay_ms(self) -> int:
         """The maximum transit time of a packet in the absence of faults."""
         return (
             self.options.latency_ms + self.options.jitter_ms + 200 * (self.options.loss_percent > 0)
@@ -308,7 +315,7 @@ class World:
         """Return the name shown for a node in traces."""
         if node_id is None:
             return "-"
-        process = self.by_id.get(node_id)
+        process = self.processes_by_id.get(node_id)
         return node_id[:8] if process is None else process.name
 
     # ---- watching ----
@@ -330,13 +337,13 @@ class World:
         for check in self._on_tick:
             check(process)
 
-    def inspect(self, process: Process, outputs: Outputs) -> None:
+    def on_outputs(self, process: Process, outputs: Outputs) -> None:
         """Record and check the outputs after nodes.conf is written, before the rest is applied."""
         for check in self._on_outputs:
             check(process, outputs)
         now, index = self.queue.now, process.index
         for event in outputs.events:
-            self.record.append((now, index, event))
+            self.event_trace.append((now, index, event))
             for checker in self._on_event.get(type(event), ()):
                 checker.on_event(process, event, outputs)
             if type(event) is ElectionWon:
@@ -344,9 +351,9 @@ class World:
             elif type(event) is AssertionFailed:
                 raise BrokenInvariant(event.rule)
 
-    def on_write(self, write: Write) -> None:
+    def on_write(self, write: AcknowledgedWrite) -> None:
         """Record and check a write that was acknowledged to a client."""
-        self.writes.append(write)
+        self.acknowledged_writes.append(write)
         for check in self._on_write:
             check(write)
 
@@ -356,5 +363,5 @@ def _encode_and_decode(source: Peer, target: Peer, message: Message) -> Message:
     return decode_untrusted(encode(message))
 
 
-def _address(index: int) -> str:
+def _ip_for_index(index: int) -> str:
     return f"10.0.{index // 250}.{index % 250 + 1}"

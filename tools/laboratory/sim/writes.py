@@ -4,13 +4,13 @@ from attrs import define
 
 
 @define(eq=False)
-class Write:
+class AcknowledgedWrite:
     """A write that was acknowledged to a client."""
 
     number: int
     slot: int
-    at: int
+    acknowledged_at: int
     #: The index of the node that acknowledged it.
-    by: int
+    node_index: int
     #: The documented reason why this write may be lost, or an empty string.
     permitted_loss_reason: str = ""

@@ -71,8 +71,8 @@ class Bar:
     start_ms: float
     end_ms: float
     #: A CSS class defined in `STYLE`.
-    look: str
-    title: str
+    css_class: str
+    tooltip: str
     height: float = BAR_HEIGHT
 
 
@@ -81,85 +81,89 @@ class Canvas:
     """An SVG image that grows downward as rows are added."""
 
     width: int
-    left: int
+    left_margin: int
     end_ms: float
-    top: float = 8
-    parts: list[str] = Factory(list)
+    next_row_y: float = 8
+    svg_elements: list[str] = Factory(list)
 
-    def x(self, time_ms: float) -> float:
+    def x_for_time(self, time_ms: float) -> float:
         """Return the x coordinate for a point in time."""
         share = min(max(time_ms / self.end_ms, 0.0), 1.0)
-        return round(self.left + (self.width - self.left - 8) * share, 1)
+        return round(self.left_margin + (self.width - self.left_margin - 8) * share, 1)
 
-    def text(
+    def draw_text(
         self, x: float, y: float, label: str, *, anchor: str = "start", css_class: str = ""
     ) -> None:
         style = f' class="{css_class}"' if css_class else ""
-        self.parts.append(
+        self.svg_elements.append(
             f'<text x="{round(x, 1)}" y="{round(y, 1)}" text-anchor="{anchor}"{style}>'
             f"{escape(label)}</text>"
         )
 
-    def heading(self, label: str) -> None:
+    def add_heading(self, label: str) -> None:
         """Add a heading for a group of rows."""
-        self.top += _HEADING_GAP
-        self.text(0, self.top, label, css_class="head")
-        self.top += 9
+        self.next_row_y += _HEADING_GAP
+        self.draw_text(0, self.next_row_y, label, css_class="head")
+        self.next_row_y += 9
 
-    def row(self, label: str, bars: Iterable[Bar]) -> None:
+    def add_row(self, label: str, bars: Iterable[Bar]) -> None:
         """Add a labeled row of bars. Thin bars are centered vertically."""
-        self.text(self.left - 6, self.top + BAR_HEIGHT - 2, label, anchor="end")
+        self.draw_text(self.left_margin - 6, self.next_row_y + BAR_HEIGHT - 2, label, anchor="end")
         for bar in bars:
-            self.bar(bar, self.top + (BAR_HEIGHT - bar.height) / 2)
-        self.top += ROW_HEIGHT
+            self.draw_bar(bar, self.next_row_y + (BAR_HEIGHT - bar.height) / 2)
+        self.next_row_y += ROW_HEIGHT
 
-    def bar(self, bar: Bar, y: float) -> None:
-        x = self.x(bar.start_ms)
-        width = round(max(self.x(bar.end_ms) - x, 1.0), 1)
-        self.parts.append(
+    def draw_bar(self, bar: Bar, y: float) -> None:
+        x = self.x_for_time(bar.start_ms)
+        width = round(max(self.x_for_time(bar.end_ms) - x, 1.0), 1)
+        self.svg_elements.append(
             f'<rect x="{x}" y="{round(y, 1)}" width="{width}" height="{round(bar.height, 1)}" '
-            f'rx="1.5" class="{bar.look}"><title>{escape(bar.title)}</title></rect>'
+            f'rx="1.5" class="{bar.css_class}"><title>{escape(bar.tooltip)}</title></rect>'
         )
 
-    def curve(self, points: Sequence[tuple[float, float]], css_class: str = "") -> None:
+    def draw_curve(self, points: Sequence[tuple[float, float]], css_class: str = "") -> None:
         path = " ".join(f"{round(x, 1)},{round(y, 1)}" for x, y in points)
-        self.parts.append(f'<polyline points="{path}" class="curve {css_class}"/>')
+        self.svg_elements.append(f'<polyline points="{path}" class="curve {css_class}"/>')
 
-    def dot(self, time_ms: float, title: str) -> None:
+    def draw_dot(self, time_ms: float, title: str) -> None:
         """Mark a point in time on the most recently added row."""
-        y = self.top - ROW_HEIGHT + BAR_HEIGHT / 2
-        self.parts.append(
-            f'<circle cx="{self.x(time_ms)}" cy="{round(y, 1)}" r="4" class="dot">'
+        y = self.next_row_y - ROW_HEIGHT + BAR_HEIGHT / 2
+        self.svg_elements.append(
+            f'<circle cx="{self.x_for_time(time_ms)}" cy="{round(y, 1)}" r="4" class="dot">'
             f"<title>{escape(title)}</title></circle>"
         )
 
-    def level(self, y: float, label: str) -> None:
+    def draw_horizontal_line(self, y: float, label: str) -> None:
         """Draw a labeled horizontal line."""
-        self.parts.append(
-            f'<line x1="{self.left}" x2="{self.width - 8}" y1="{round(y, 1)}" y2="{round(y, 1)}" '
+        self.svg_elements.append(
+            f'<line x1="{self.left_margin}" x2="{self.width - 8}" y1="{round(y, 1)}" y2="{round(y, 1)}" '
             'class="rule"/>'
         )
-        self.text(self.left - 6, y + 4, label, anchor="end")
+        self.draw_text(self.left_margin - 6, y + 4, label, anchor="end")
 
-    def axis(self) -> None:
+    def draw_time_axis(self) -> None:
         """Draw the time axis below the existing rows."""
         seconds = self.end_ms / 1000
-        max_ticks = max((self.width - self.left) // 48, 2)
+        max_ticks = max((self.width - self.left_margin) // 48, 2)
         step = next(
             (s for s in _AXIS_STEPS_S if seconds / s <= max_ticks), int(seconds / max_ticks) + 1
         )
-        self.top += 12
+        self.next_row_y += 12
         for moment in range(0, int(seconds) + 1, step):
             anchor = "start" if moment == 0 else "middle"
-            self.text(
-                self.x(moment * 1000), self.top, f"{moment} s", anchor=anchor, css_class="quiet"
+            self.draw_text(
+                self.x_for_time(moment * 1000),
+                self.next_row_y,
+                f"{moment} s",
+                anchor=anchor,
+                css_class="quiet",
             )
-        self.top += 2
+        self.next_row_y += 2
 
-    def svg(self, description: str) -> str:
-        height = round(self.top + 6)
+    def to_svg(self, description: str) -> str:
+        height = round(self.next_row_y + 6)
         return (
             f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {self.width} {height}" '
             f'role="img" aria-label="{escape(description)}"><style>{STYLE}</style>{HATCH_PATTERN}'
-            f"{''.join(self.parts)}</svg>"
+            f"{''.join(self.svg_elements)}</svg>"
         )

@@ -14,7 +14,7 @@ class Fault:
     start_ms: float
     end_ms: float
     #: Alternative names, longest first.
-    names: tuple[str, ...]
+    label_candidates: tuple[str, ...]
     #: Fallback label, drawn inside the bar if none of the names fits.
     fallback_label: str = ""
 
@@ -37,47 +37,53 @@ def draw_faults(canvas: Canvas, faults: Sequence[Fault]) -> Callable[[], None]:
 
     The shading extends down to the canvas position at the time the callback is called.
     """
-    canvas.heading("faults")
+    canvas.add_heading("faults")
     for row in pack_into_rows(faults, canvas.end_ms / 200):
         for index, fault in enumerate(row):
             times = f"{fault.start_ms / 1000:.2f} to {fault.end_ms / 1000:.2f} s"
             bar = Bar(
-                fault.start_ms, fault.end_ms, "edge", f"{fault.names[0]}, {times}", BAR_HEIGHT + 3
+                fault.start_ms,
+                fault.end_ms,
+                "edge",
+                f"{fault.label_candidates[0]}, {times}",
+                BAR_HEIGHT + 3,
             )
-            canvas.bar(bar, canvas.top)
+            canvas.draw_bar(bar, canvas.next_row_y)
             last_ms = row[index + 1].start_ms if index + 1 < len(row) else canvas.end_ms
-            _draw_label(canvas, fault, canvas.x(last_ms))
-        canvas.top += ROW_HEIGHT + 2
+            _draw_label(canvas, fault, canvas.x_for_time(last_ms))
+        canvas.next_row_y += ROW_HEIGHT + 2
     if not faults:
-        canvas.text(canvas.left, canvas.top + BAR_HEIGHT, "none", css_class="quiet")
-        canvas.top += ROW_HEIGHT
-    top = canvas.top
+        canvas.draw_text(
+            canvas.left_margin, canvas.next_row_y + BAR_HEIGHT, "none", css_class="quiet"
+        )
+        canvas.next_row_y += ROW_HEIGHT
+    top = canvas.next_row_y
 
     def shade() -> None:
         shades = []
         for fault in faults:
-            x = canvas.x(fault.start_ms)
-            width = round(max(canvas.x(fault.end_ms) - x, 1), 1)
+            x = canvas.x_for_time(fault.start_ms)
+            width = round(max(canvas.x_for_time(fault.end_ms) - x, 1), 1)
             shades.append(
                 f'<rect x="{x}" y="{round(top, 1)}" width="{width}" '
-                f'height="{round(canvas.top - top, 1)}" class="shade"/>'
+                f'height="{round(canvas.next_row_y - top, 1)}" class="shade"/>'
             )
         # Insert at the front, so that the shading is drawn behind everything else.
-        canvas.parts[:0] = shades
+        canvas.svg_elements[:0] = shades
 
     return shade
 
 
 def _draw_label(canvas: Canvas, fault: Fault, right: float) -> None:
     """Label a fault with the longest name that fits inside its bar, or else next to it."""
-    inside, beside = canvas.x(fault.start_ms) + 4, canvas.x(fault.end_ms) + 4
+    inside, beside = canvas.x_for_time(fault.start_ms) + 4, canvas.x_for_time(fault.end_ms) + 4
     positions = (
-        (inside, beside - 4, fault.names),
-        (beside, right, fault.names),
+        (inside, beside - 4, fault.label_candidates),
+        (beside, right, fault.label_candidates),
         (inside, beside - 4, (fault.fallback_label,)),
     )
     for x, end, names in positions:
         for label in names:
             if label and len(label) * CHAR_WIDTH <= end - x:
-                canvas.text(x, canvas.top + BAR_HEIGHT - 1, label)
+                canvas.draw_text(x, canvas.next_row_y + BAR_HEIGHT - 1, label)
                 return

@@ -29,23 +29,25 @@ class SentinelCore:
         #: When `tick` should be called next.
         self.next_tick_at = now
         self._rng = rng
-        self._last_now = now
+        self._last_turn_at = now
         #: Reused for the next step, unless the previous step raised an exception.
         self._reusable_turn: SentinelTurn | None = None
 
     def start(self, now: int) -> messages.Outputs:
         """Announce the monitored primaries and persist this sentinel's ID. Call this once."""
         turn = self._start_turn(now)
-        turn.save()
+        turn.request_config_save()
         for primary in self.state.primaries.values():
-            turn.emit(messages.LogLevel.WARNING, "+monitor", primary, f"quorum {primary.quorum}")
+            turn.emit_instance_event(
+                messages.LogLevel.WARNING, "+monitor", primary, f"quorum {primary.quorum}"
+            )
         return self._finish_turn(turn)
 
     def tick(self, now: int) -> messages.Outputs:
         """Run all periodic work that is due."""
         turn = self._start_turn(now)
         self.next_tick_at = now + TICK_MS
-        self._check_tilt(turn)
+        self._exit_tilt_if_due(turn)
         for primary, instance in self.state.instances():
             links.run_periodic_tasks(turn, instance)
             if self.state.tilt_since is None and instance is not primary:
@@ -74,8 +76,8 @@ class SentinelCore:
     # --- internals --------------------------------------------------------------------------------
 
     def _start_turn(self, now: int) -> SentinelTurn:
-        late_ms = now - max(self._last_now, self.next_tick_at)
-        self._last_now = now
+        late_ms = now - max(self._last_turn_at, self.next_tick_at)
+        self._last_turn_at = now
         turn, self._reusable_turn = self._reusable_turn, None
         if turn is None:
             turn = SentinelTurn(self.state, self._rng, now)
@@ -90,34 +92,34 @@ class SentinelCore:
         """Enter TILT mode after a long stall: keep monitoring, but don't act on stale state."""
         if late_ms > self.state.timings.tilt_trigger:
             self.state.tilt_since = turn.now
-            turn.emit_text(messages.LogLevel.WARNING, "+tilt", "#tilt mode entered")
+            turn.emit_event(messages.LogLevel.WARNING, "+tilt", "#tilt mode entered")
 
-    def _check_tilt(self, turn: SentinelTurn) -> None:
+    def _exit_tilt_if_due(self, turn: SentinelTurn) -> None:
         since, period = self.state.tilt_since, self.state.timings.tilt_period
         if since is not None and turn.now - since >= period:
             self.state.tilt_since = None
-            turn.emit_text(messages.LogLevel.WARNING, "-tilt", "#tilt mode exited")
+            turn.emit_event(messages.LogLevel.WARNING, "-tilt", "#tilt mode exited")
         elif since is not None:
             turn.schedule_tick(since + period)
 
     def _on_reply(self, turn: SentinelTurn, event: messages.ReplyReceived) -> None:
-        link = self.state.connections.get(event.connection)
+        link = self.state.link_by_connection_id.get(event.connection)
         if link is None or link is not event.instance.link:
             return
-        if event.connection == link.commands:
-            link.pending_commands = max(0, link.pending_commands - 1)
-        _REPLY_HANDLERS.get(event.question, _ignore_reply)(turn, event)
+        if event.connection == link.command_connection_id:
+            link.pending_command_count = max(0, link.pending_command_count - 1)
+        _REPLY_HANDLERS.get(event.command_kind, _ignore_reply)(turn, event)
 
     def _finish_turn(self, turn: SentinelTurn) -> messages.Outputs:
-        while marked_primaries := turn.take_marked_primaries():
+        while marked_primaries := turn.take_primaries_to_evaluate():
             for primary in marked_primaries:
                 if self.state.tilt_since is None and not turn.must_crash:
                     _evaluate_primary(turn, primary)
         if turn.must_save:
             # There may be new instances to connect to.
             turn.schedule_tick(turn.now + 1)
-        if turn.wake_at is not None:
-            self.next_tick_at = min(self.next_tick_at, turn.wake_at)
+        if turn.next_tick_at is not None:
+            self.next_tick_at = min(self.next_tick_at, turn.next_tick_at)
         outputs = turn.take_outputs()
         self._reusable_turn = turn
         return outputs
@@ -127,9 +129,9 @@ def _evaluate_primary(turn: SentinelTurn, primary: Primary) -> None:
     """Run failure detection and advance any failover for a primary."""
     if turn.state.primaries.get(primary.name) is not primary:
         return
-    was_down = primary.down_since is not None
+    was_down = primary.sdown_since is not None
     failure.check_subjectively_down(turn, primary)
-    if primary.down_since is not None and not was_down:
+    if primary.sdown_since is not None and not was_down:
         failure.ask_peers_if_down(turn, primary, at_once=True)
         for replica in primary.replicas.values():
             # Replica selection needs current replication offsets.
@@ -144,8 +146,8 @@ def _ignore_reply(turn: SentinelTurn, event: messages.ReplyReceived) -> None:
     """Ignore a reply. The next INFO shows whether the command succeeded."""
 
 
-def _on_resolved(turn: SentinelTurn, event: messages.HostResolved) -> None:
-    turn.state.names[event.host.lower()] = event.ip
+def _on_host_resolved(turn: SentinelTurn, event: messages.HostResolved) -> None:
+    turn.state.ip_by_hostname[event.host.lower()] = event.ip
 
 
 _REPLY_HANDLERS: Final[
@@ -153,15 +155,15 @@ _REPLY_HANDLERS: Final[
 ] = {
     messages.CommandKind.PING: links.on_pong,
     messages.CommandKind.INFO: info.on_info,
-    messages.CommandKind.IS_DOWN: failure.on_is_master_down_reply,
+    messages.CommandKind.IS_MASTER_DOWN: failure.on_is_master_down_reply,
     messages.CommandKind.SUBSCRIBE: links.on_subscribed,
     messages.CommandKind.PROMOTE: failover.on_promotion_reply,
 }
 _INPUT_HANDLERS: Final[dict[type, Callable[..., None]]] = {
-    messages.ConnectionOpened: links.on_opened,
-    messages.ConnectionClosed: links.on_closed,
+    messages.ConnectionOpened: links.on_connection_opened,
+    messages.ConnectionClosed: links.on_connection_closed,
     messages.HelloReceived: hello.on_hello,
-    messages.HostResolved: _on_resolved,
+    messages.HostResolved: _on_host_resolved,
     messages.ScriptStarted: scripts.on_script_started,
     messages.ScriptEnded: scripts.on_script_ended,
 }

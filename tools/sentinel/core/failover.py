@@ -56,10 +56,10 @@ def start_if_needed(turn: SentinelTurn, primary: Primary) -> None:
     down_since, now = primary.odown_since, turn.now
     if down_since is None or primary.failover is not None:
         return
-    if now < primary.next_failover_at and not _is_leader_gone(primary):
+    if now < primary.next_failover_at and not _has_voted_leader_failed(primary):
         turn.schedule_tick(primary.next_failover_at)
         return
-    usable = [peer for peer in primary.peers.values() if has_command_connection(peer)]
+    usable = [peer for peer in primary.peer_sentinels.values() if has_command_connection(peer)]
     if len(usable) + 1 < votes_needed(turn, primary):
         return
     rank = sum(peer.run_id < turn.state.my_id for peer in usable)
@@ -69,12 +69,12 @@ def start_if_needed(turn: SentinelTurn, primary: Primary) -> None:
     start(turn, primary)
 
 
-def _is_leader_gone(primary: Primary) -> bool:
+def _has_voted_leader_failed(primary: Primary) -> bool:
     """Return whether the sentinel we voted for failed before promoting a replica."""
-    leader = primary.peers.get(primary.awaited)
+    leader = primary.peer_sentinels.get(primary.expected_leader_id)
     return (
         leader is not None
-        and leader.down_since is not None
+        and leader.sdown_since is not None
         and all(replica.reported_role == "slave" for replica in primary.replicas.values())
     )
 
@@ -86,10 +86,10 @@ def start(turn: SentinelTurn, primary: Primary, *, is_forced: bool = False) -> N
     state.current_epoch = epoch
     primary.failover_attempts += 1
     primary.failover = Failover(epoch, turn.now, is_forced=is_forced, stage_entered_at=turn.now)
-    turn.save()
-    turn.emit_text(LogLevel.WARNING, "+new-epoch", str(epoch), primary)
-    turn.emit(LogLevel.WARNING, "+try-failover", primary)
-    primary.awaited = ""
+    turn.request_config_save()
+    turn.emit_event(LogLevel.WARNING, "+new-epoch", str(epoch), primary)
+    turn.emit_instance_event(LogLevel.WARNING, "+try-failover", primary)
+    primary.expected_leader_id = ""
     vote(turn, primary, epoch, state.my_id)
     ask_peers_if_down(turn, primary, at_once=True)
     turn.mark_for_evaluation(primary)
@@ -99,7 +99,7 @@ def abort(
     turn: SentinelTurn, primary: Primary, reason: str, *, retry_ms: int | None = None
 ) -> None:
     """Abort a failover. After the promotion, only a newer configuration can cause this."""
-    turn.emit(LogLevel.WARNING, f"-failover-abort-{reason}", primary)
+    turn.emit_instance_event(LogLevel.WARNING, f"-failover-abort-{reason}", primary)
     primary.failover = None
     if retry_ms is not None:
         retry_ms = min(retry_ms, 2 * primary.failover_timeout)
@@ -114,7 +114,7 @@ def _enter_stage(
     failover.stage, failover.stage_entered_at = stage, turn.now
     level = LogLevel.NOTICE if instance is not None else LogLevel.WARNING
     name = stage.value.replace("_", "-")
-    turn.emit(level, f"+failover-state-{name}", instance or primary)
+    turn.emit_instance_event(level, f"+failover-state-{name}", instance or primary)
 
 
 # ---- the stages ----------------------------------------------------------------------------------
@@ -138,11 +138,11 @@ def _run_election_stage(turn: SentinelTurn, primary: Primary, failover: Failover
         start(turn, primary, is_forced=True)
         return
     if leader == state.my_id or (failover.is_forced and waited_ms >= _FORCED_FAILOVER_VOTE_WAIT_MS):
-        turn.emit(LogLevel.WARNING, "+elected-leader", primary)
+        turn.emit_instance_event(LogLevel.WARNING, "+elected-leader", primary)
         if "crash-after-election" in state.simulated_crash_points:
             turn.must_crash = True
             return
-        _enter_stage(turn, primary, FailoverStage.SELECTION)
+        _enter_stage(turn, primary, FailoverStage.REPLICA_SELECTION)
         return
     if failover.is_forced:
         turn.schedule_tick(failover.started_at + _FORCED_FAILOVER_VOTE_WAIT_MS)
@@ -153,7 +153,7 @@ def _run_election_stage(turn: SentinelTurn, primary: Primary, failover: Failover
     )
     if leader is not None:
         abort(turn, primary, "not-elected")
-        primary.awaited = leader
+        primary.expected_leader_id = leader
         primary.next_failover_at = turn.now + min(2 * primary.failover_timeout, LEADER_TIMEOUT_MS)
     elif waited_ms >= vote_timeout_ms or have_all_peers_voted(turn, primary, failover.epoch):
         # No sentinel has won, so retry soon in a new epoch.
@@ -172,17 +172,17 @@ def _select_replica(turn: SentinelTurn, primary: Primary, failover: Failover) ->
     if replica is None:
         abort(turn, primary, "no-good-slave", retry_ms=_NO_REPLICA_RETRY_MS)
         return
-    turn.emit(LogLevel.WARNING, "+selected-slave", replica)
-    failover.promoted = replica
+    turn.emit_instance_event(LogLevel.WARNING, "+selected-slave", replica)
+    failover.promoted_replica = replica
     _enter_stage(turn, primary, FailoverStage.PROMOTION, replica)
 
 
 def _is_awaiting_replica_info(primary: Primary) -> bool:
     """Return whether any replica has yet to report its offset since the primary failed."""
-    return primary.down_since is not None and any(
+    return primary.sdown_since is not None and any(
         has_command_connection(replica)
-        and replica.down_since is None
-        and (replica.info_at is None or replica.info_at < primary.down_since)
+        and replica.sdown_since is None
+        and (replica.info_received_at is None or replica.info_received_at < primary.sdown_since)
         for replica in primary.replicas.values()
     )
 
@@ -194,17 +194,17 @@ def select_best_replica(turn: SentinelTurn, primary: Primary) -> Replica | None:
     otherwise no failover would be possible.
     """
     timings, now = turn.state.timings, turn.now
-    is_down = primary.down_since is not None
+    is_down = primary.sdown_since is not None
     info_age_max = 5 * timings.ping_period if is_down else 3 * timings.info_period
     eligible = [
         replica
         for replica in primary.replicas.values()
-        if replica.down_since is None
+        if replica.sdown_since is None
         and has_command_connection(replica)
         and now - replica.link.last_valid_reply_at <= 5 * timings.ping_period
         and replica.priority
-        and replica.info_at is not None
-        and now - replica.info_at <= info_age_max
+        and replica.info_received_at is not None
+        and now - replica.info_received_at <= info_age_max
     ]
     link_down_max = 10 * primary.down_after + (
         _primary_downtime_ms(turn, primary, eligible) if is_down else 0
@@ -222,29 +222,29 @@ def _primary_downtime_ms(turn: SentinelTurn, primary: Primary, replicas: Sequenc
     The failure may have been detected much later, if this sentinel was stalled or was waiting for
     the primary to load its data.
     """
-    if primary.info_at is None:
+    if primary.info_received_at is None:
         # The primary failed before we first reached it. The replica that lost its link last gives
         # the best estimate.
         return min((replica.primary_link_down_ms for replica in replicas), default=0)
-    signs = [primary.down_since, primary.rebooted_at, primary.link.last_valid_reply_at]
+    signs = [primary.sdown_since, primary.rebooted_at, primary.link.last_valid_reply_at]
     if primary.reported_role == "slave":
         signs.append(primary.reported_role_at)
     return turn.now - min(sign for sign in signs if sign is not None)
 
 
 def _promotion_sort_key(replica: Replica) -> tuple[int, int, str]:
-    return replica.priority, -replica.offset, replica.run_id or "~"
+    return replica.priority, -replica.replication_offset, replica.run_id or "~"
 
 
 def _promote(turn: SentinelTurn, primary: Primary, failover: Failover) -> None:
-    replica = failover.promoted
+    replica = failover.promoted_replica
     assert replica is not None
     if failover.is_forced and not _pause_and_check_caught_up(turn, primary, failover, replica):
         turn.schedule_tick(turn.now + _CATCH_UP_POLL_MS)
         return
-    if replica_of(turn, replica, None, CommandKind.PROMOTE):
-        _enter_stage(turn, primary, FailoverStage.CONFIRMATION, replica)
-    elif replica.down_since is not None or _has_stage_timed_out(turn, primary, failover):
+    if send_replicaof(turn, replica, None, CommandKind.PROMOTE):
+        _enter_stage(turn, primary, FailoverStage.AWAIT_PROMOTION, replica)
+    elif replica.sdown_since is not None or _has_stage_timed_out(turn, primary, failover):
         abort(turn, primary, "slave-timeout", retry_ms=0)
 
 
@@ -252,11 +252,11 @@ def _pause_and_check_caught_up(
     turn: SentinelTurn, primary: Primary, failover: Failover, replica: Replica
 ) -> bool:
     """Pause writes on a healthy primary, and return whether the promotion can proceed."""
-    if primary.down_since is not None or not has_command_connection(primary):
+    if primary.sdown_since is not None or not has_command_connection(primary):
         return True
-    paused_at = failover.paused_at
+    paused_at = failover.writes_paused_at
     if paused_at is None:
-        failover.paused_at = turn.now
+        failover.writes_paused_at = turn.now
         turn.send_command(
             primary, CommandKind.OTHER, "CLIENT", "PAUSE", str(_MAX_WRITE_PAUSE_MS), "WRITE"
         )
@@ -264,11 +264,14 @@ def _pause_and_check_caught_up(
         return False
     if turn.now - paused_at >= _CATCH_UP_TIMEOUT_MS:
         return True
-    if primary.info_at is None or primary.info_at < paused_at:
+    if primary.info_received_at is None or primary.info_received_at < paused_at:
         return False
-    if replica.info_at is None or replica.info_at < replica.info_requested_at:
+    if replica.info_received_at is None or replica.info_received_at < replica.info_requested_at:
         return False
-    if replica.info_requested_at >= paused_at and replica.offset >= primary.offset:
+    if (
+        replica.info_requested_at >= paused_at
+        and replica.replication_offset >= primary.replication_offset
+    ):
         return True
     request_info(turn, replica)
     return False
@@ -280,9 +283,9 @@ def _has_stage_timed_out(turn: SentinelTurn, primary: Primary, failover: Failove
 
 def _wait_for_promotion(turn: SentinelTurn, primary: Primary, failover: Failover) -> None:
     """Wait for the replica to report the primary role. See `on_promoted`."""
-    replica = failover.promoted
+    replica = failover.promoted_replica
     assert replica is not None
-    if replica.down_since is not None or _has_stage_timed_out(turn, primary, failover):
+    if replica.sdown_since is not None or _has_stage_timed_out(turn, primary, failover):
         # The replica may have been promoted anyway, but the next epoch overrides that.
         abort(turn, primary, "slave-timeout", retry_ms=0)
 
@@ -292,7 +295,7 @@ def on_promotion_reply(turn: SentinelTurn, event: ReplyReceived) -> None:
     replica = event.instance
     if event.reply is None and isinstance(replica, Replica):
         failover = replica.primary.failover
-        if failover is not None and failover.stage is FailoverStage.CONFIRMATION:
+        if failover is not None and failover.stage is FailoverStage.AWAIT_PROMOTION:
             failover.stage = FailoverStage.PROMOTION
 
 
@@ -300,7 +303,7 @@ def resend_promotion_if_due(turn: SentinelTurn, replica: Replica) -> None:
     """Resend the promotion if the replica still has its old role, since it may have been lost."""
     failover = replica.primary.failover
     if failover is not None and turn.now - failover.promotion_sent_at >= _PROMOTION_RESEND_MS:
-        replica_of(turn, replica, None, CommandKind.PROMOTE)
+        send_replicaof(turn, replica, None, CommandKind.PROMOTE)
 
 
 def on_promoted(turn: SentinelTurn, primary: Primary, replica: Replica) -> None:
@@ -308,8 +311,8 @@ def on_promoted(turn: SentinelTurn, primary: Primary, replica: Replica) -> None:
     failover = primary.failover
     assert failover is not None
     primary.config_epoch = failover.epoch
-    turn.save()
-    turn.emit(LogLevel.WARNING, "+promoted-slave", replica)
+    turn.request_config_save()
+    turn.emit_instance_event(LogLevel.WARNING, "+promoted-slave", replica)
     if "crash-after-promotion" in turn.state.simulated_crash_points:
         turn.must_crash = True
         return
@@ -323,65 +326,67 @@ def on_promoted(turn: SentinelTurn, primary: Primary, replica: Replica) -> None:
 
 def demote_old_primary(turn: SentinelTurn, primary: Primary, replica: Replica) -> None:
     """Demote a running old primary, because any further writes that it accepts are lost."""
-    replica_of(turn, primary, replica.address)
+    send_replicaof(turn, primary, replica.address)
     turn.send_command(primary, CommandKind.OTHER, "CLIENT", "UNPAUSE")
 
 
 def _reconfigure_replicas(turn: SentinelTurn, primary: Primary, failover: Failover) -> None:
     """Reconfigure the other replicas a few at a time, since syncing can make them unavailable."""
-    promoted, now = failover.promoted, turn.now
+    promoted, now = failover.promoted_replica, turn.now
     assert promoted is not None
     others = [each for each in primary.replicas.values() if each is not promoted]
-    busy = sum(each.sync in (ReconfState.SENT, ReconfState.IN_PROGRESS) for each in others)
+    busy = sum(each.reconf_state in (ReconfState.SENT, ReconfState.IN_PROGRESS) for each in others)
     for replica in others:
         is_late = now - replica.reconf_sent_at > turn.state.timings.slave_reconf_timeout
-        if replica.sync is ReconfState.SENT and is_late:
-            turn.emit(LogLevel.NOTICE, "-slave-reconf-sent-timeout", replica)
-            replica.sync = ReconfState.DONE
+        if replica.reconf_state is ReconfState.SENT and is_late:
+            turn.emit_instance_event(LogLevel.NOTICE, "-slave-reconf-sent-timeout", replica)
+            replica.reconf_state = ReconfState.DONE
             busy -= 1
-        may_sync = replica.sync is ReconfState.NONE and busy < primary.parallel_syncs
-        if may_sync and replica_of(turn, replica, promoted.address):
-            replica.sync, replica.reconf_sent_at = ReconfState.SENT, now
-            turn.emit(LogLevel.NOTICE, "+slave-reconf-sent", replica)
+        may_sync = replica.reconf_state is ReconfState.NONE and busy < primary.parallel_syncs
+        if may_sync and send_replicaof(turn, replica, promoted.address):
+            replica.reconf_state, replica.reconf_sent_at = ReconfState.SENT, now
+            turn.emit_instance_event(LogLevel.NOTICE, "+slave-reconf-sent", replica)
             busy += 1
-    if promoted.down_since is not None:
+    if promoted.sdown_since is not None:
         # The promoted replica has failed too. Monitor it as the primary, so that it can be failed
         # over.
-        failover.stage = FailoverStage.SWITCH
+        failover.stage = FailoverStage.SWITCH_ADDRESS
         return
     is_late = _has_stage_timed_out(turn, primary, failover)
     if is_late:
-        turn.emit(LogLevel.WARNING, "+failover-end-for-timeout", primary)
+        turn.emit_instance_event(LogLevel.WARNING, "+failover-end-for-timeout", primary)
         for replica in others:
-            if replica.sync is ReconfState.NONE and replica_of(turn, replica, promoted.address):
-                turn.emit(LogLevel.NOTICE, "+slave-reconf-sent-be", replica)
+            if replica.reconf_state is ReconfState.NONE and send_replicaof(
+                turn, replica, promoted.address
+            ):
+                turn.emit_instance_event(LogLevel.NOTICE, "+slave-reconf-sent-be", replica)
     if is_late or all(
-        each.sync is ReconfState.DONE or each.down_since is not None for each in others
+        each.reconf_state is ReconfState.DONE or each.sdown_since is not None for each in others
     ):
-        turn.emit(LogLevel.WARNING, "+failover-end", primary)
-        failover.stage, failover.stage_entered_at = FailoverStage.SWITCH, now
+        turn.emit_instance_event(LogLevel.WARNING, "+failover-end", primary)
+        failover.stage, failover.stage_entered_at = FailoverStage.SWITCH_ADDRESS, now
 
 
 def _switch_to_promoted_replica(turn: SentinelTurn, primary: Primary, failover: Failover) -> None:
-    assert failover.promoted is not None
-    old, new = primary.address, failover.promoted.address
+    assert failover.promoted_replica is not None
+    old, new = primary.address, failover.promoted_replica.address
     shown, new_shown = turn.state.announced_address(old), turn.state.announced_address(new)
     switch = f"{primary.name} {shown.host} {shown.port} {new_shown.host} {new_shown.port}"
-    turn.emit_text(LogLevel.WARNING, "+switch-master", switch, primary)
+    turn.emit_event(LogLevel.WARNING, "+switch-master", switch, primary)
     switch_primary_address(turn, primary, new)
 
 
 _STAGE_HANDLERS: Final = {
     FailoverStage.ELECTION: _run_election_stage,
-    FailoverStage.SELECTION: _select_replica,
+    FailoverStage.REPLICA_SELECTION: _select_replica,
     FailoverStage.PROMOTION: _promote,
-    FailoverStage.CONFIRMATION: _wait_for_promotion,
+    FailoverStage.AWAIT_PROMOTION: _wait_for_promotion,
     FailoverStage.RECONFIGURATION: _reconfigure_replicas,
-    FailoverStage.SWITCH: _switch_to_promoted_replica,
+    FailoverStage.SWITCH_ADDRESS: _switch_to_promoted_replica,
 }
 
 
-def replica_of(
+def send_replicaof(
     turn: SentinelTurn,
     instance: Primary | Replica,
     address: Address | None,

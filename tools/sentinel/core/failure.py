@@ -8,7 +8,7 @@ from .turn import SentinelTurn
 
 #: How often to poll the other sentinels until they agree, since they may detect the failure at any
 #: moment.
-_URGENT_POLL_INTERVAL_MS: Final = 100
+_PEER_DOWN_POLL_INTERVAL_MS: Final = 100
 #: A PING that has been outstanding for less than this is not a sign of trouble.
 _PING_GRACE_MS: Final = 100
 
@@ -38,14 +38,14 @@ def exclude_stall_from_timers(link: Link, stall_ms: int) -> None:
 def check_subjectively_down(turn: SentinelTurn, instance: Instance) -> None:
     """Update an instance's S_DOWN state, and emit an event if it changes."""
     is_down = _is_down(turn, instance)
-    if is_down and instance.down_since is None:
-        instance.down_since = instance.sdown_changed_at = turn.now
-        turn.emit(LogLevel.WARNING, "+sdown", instance)
-    elif not is_down and instance.down_since is not None:
-        instance.down_since, instance.sdown_changed_at = None, turn.now
+    if is_down and instance.sdown_since is None:
+        instance.sdown_since = instance.sdown_changed_at = turn.now
+        turn.emit_instance_event(LogLevel.WARNING, "+sdown", instance)
+    elif not is_down and instance.sdown_since is not None:
+        instance.sdown_since, instance.sdown_changed_at = None, turn.now
         if isinstance(instance, DataInstance):
             instance.sent_script_kill = False
-        turn.emit(LogLevel.WARNING, "-sdown", instance)
+        turn.emit_instance_event(LogLevel.WARNING, "-sdown", instance)
 
 
 def _is_down(turn: SentinelTurn, instance: Instance) -> bool:
@@ -68,7 +68,7 @@ def _is_down(turn: SentinelTurn, instance: Instance) -> bool:
 def is_responsive(turn: SentinelTurn, primary: Primary) -> bool:
     """Return whether a primary is connected and is replying to PINGs promptly."""
     link = primary.link
-    if primary.down_since is not None or link.command_opened_at is None:
+    if primary.sdown_since is not None or link.command_opened_at is None:
         return False
     return link.ping_pending_since is None or turn.now - link.ping_pending_since < _PING_GRACE_MS
 
@@ -79,17 +79,17 @@ def is_responsive(turn: SentinelTurn, primary: Primary) -> bool:
 def check_objectively_down(turn: SentinelTurn, primary: Primary) -> None:
     """Update a primary's O_DOWN state, which requires a quorum of sentinels."""
     count = 0
-    if primary.down_since is not None:
-        count = 1 + sum(peer.reports_primary_down for peer in primary.peers.values())
+    if primary.sdown_since is not None:
+        count = 1 + sum(peer.reports_primary_down for peer in primary.peer_sentinels.values())
     if count >= primary.quorum:
         if primary.odown_since is None:
             primary.odown_since = turn.now
             quorum = f"#quorum {count}/{primary.quorum}"
-            turn.emit(LogLevel.WARNING, "+odown", primary, quorum)
+            turn.emit_instance_event(LogLevel.WARNING, "+odown", primary, quorum)
     elif primary.odown_since is not None:
         primary.odown_since = None
         primary.failover_attempts = 0
-        turn.emit(LogLevel.WARNING, "-odown", primary)
+        turn.emit_instance_event(LogLevel.WARNING, "-odown", primary)
 
 
 def ask_peers_if_down(turn: SentinelTurn, primary: Primary, *, at_once: bool = False) -> None:
@@ -97,17 +97,17 @@ def ask_peers_if_down(turn: SentinelTurn, primary: Primary, *, at_once: bool = F
     now, failover, period = turn.now, primary.failover, turn.state.timings.ask_period
     is_election = failover is not None and failover.stage is FailoverStage.ELECTION
     is_urgent = is_election or primary.odown_since is None
-    for peer in primary.peers.values():
-        if now - peer.replied_at > 5 * period:
+    for peer in primary.peer_sentinels.values():
+        if now - peer.down_reply_received_at > 5 * period:
             peer.reports_primary_down = False
-        if primary.down_since is None and not is_election:
+        if primary.sdown_since is None and not is_election:
             continue
-        is_answered = peer.replied_at >= peer.asked_at
-        urgent_ms = min(period, _URGENT_POLL_INTERVAL_MS)
+        is_answered = peer.down_reply_received_at >= peer.down_query_sent_at
+        urgent_ms = min(period, _PEER_DOWN_POLL_INTERVAL_MS)
         wait_ms = urgent_ms if is_answered and is_urgent else period
-        if at_once or now - peer.asked_at >= wait_ms:
+        if at_once or now - peer.down_query_sent_at >= wait_ms:
             _send_is_master_down(turn, primary, peer)
-        turn.schedule_tick(peer.asked_at + wait_ms)
+        turn.schedule_tick(peer.down_query_sent_at + wait_ms)
 
 
 def _send_is_master_down(turn: SentinelTurn, primary: Primary, peer: PeerSentinel) -> None:
@@ -116,12 +116,12 @@ def _send_is_master_down(turn: SentinelTurn, primary: Primary, peer: PeerSentine
     epoch = state.current_epoch if failover is None else failover.epoch
     if turn.send_command(
         peer,
-        CommandKind.IS_DOWN,
+        CommandKind.IS_MASTER_DOWN,
         *("SENTINEL", "is-master-down-by-addr", address.host, str(address.port), str(epoch)),
         "*" if failover is None else state.my_id,
         requires_saved_state=True,
     ):
-        peer.asked_at = turn.now
+        peer.down_query_sent_at = turn.now
 
 
 def on_is_master_down_reply(turn: SentinelTurn, event: ReplyReceived) -> None:
@@ -132,17 +132,20 @@ def on_is_master_down_reply(turn: SentinelTurn, event: ReplyReceived) -> None:
     reports_down, vote, epoch = reply
     if not isinstance(vote, bytes) or not isinstance(epoch, int):
         return
-    peer.replied_at = turn.now
+    peer.down_reply_received_at = turn.now
     peer.reports_primary_down = reports_down == 1
     if vote != b"*":
-        peer.vote, peer.vote_epoch = vote.decode("ascii", "replace"), epoch
+        peer.voted_leader_id, peer.vote_epoch = vote.decode("ascii", "replace"), epoch
     turn.mark_for_evaluation(peer.primary)
 
 
 def on_is_master_down_request(turn: SentinelTurn, primary: Primary) -> None:
     """Handle a peer's query. If we also see the primary as down, poll the peers again now."""
-    if primary.down_since is None or primary.odown_since is not None:
+    if primary.sdown_since is None or primary.odown_since is not None:
         return
-    for peer in primary.peers.values():
-        if not peer.reports_primary_down and peer.replied_at >= peer.asked_at < turn.now:
+    for peer in primary.peer_sentinels.values():
+        if (
+            not peer.reports_primary_down
+            and peer.down_reply_received_at >= peer.down_query_sent_at < turn.now
+        ):
             _send_is_master_down(turn, primary, peer)

@@ -22,7 +22,7 @@ def on_hello(turn: SentinelTurn, event: HelloReceived) -> None:
     """Process a hello message, ignoring it if it is malformed."""
     state = turn.state
     if event.connection is not None:
-        link = state.connections.get(event.connection)
+        link = state.link_by_connection_id.get(event.connection)
         if link is None:
             return
         # Our own messages are echoed too, and show that the connection is alive.
@@ -75,32 +75,32 @@ def _get_or_add_peer(
 ) -> PeerSentinel | None:
     """Return the peer that sent a hello, adding it or updating its address as needed."""
     state = turn.state
-    peer = primary.peers.get(run_id)
+    peer = primary.peer_sentinels.get(run_id)
     if peer is not None and state.is_same_address(peer.address, address):
         return peer
     if peer is not None:
         _update_peer_address(turn, run_id, address)
         where = f"ip {address.host} port {address.port} for {run_id}"
-        turn.emit(LogLevel.NOTICE, "+sentinel-address-switch", primary, where)
-        turn.save()
+        turn.emit_instance_event(LogLevel.NOTICE, "+sentinel-address-switch", primary, where)
+        turn.request_config_save()
         return peer
-    if len(primary.peers) >= _MAX_PEERS:
+    if len(primary.peer_sentinels) >= _MAX_PEERS:
         return None
-    for other in list(primary.peers.values()):
+    for other in list(primary.peer_sentinels.values()):
         if state.is_same_address(other.address, address):
             # A new ID at a known address means that the old sentinel was permanently replaced.
-            turn.emit(LogLevel.NOTICE, "+sentinel-invalid-addr", other)
+            turn.emit_instance_event(LogLevel.NOTICE, "+sentinel-invalid-addr", other)
             _remove_peer(turn, other.run_id)
     peer = add_peer(state, primary, run_id, address, turn.now)
-    turn.emit(LogLevel.NOTICE, "+sentinel", peer)
-    turn.save()
+    turn.emit_instance_event(LogLevel.NOTICE, "+sentinel", peer)
+    turn.request_config_save()
     return peer
 
 
 def _update_peer_address(turn: SentinelTurn, run_id: str, address: Address) -> None:
     """Update a sentinel's address for all primaries that it monitors."""
     for primary in turn.state.primaries.values():
-        peer = primary.peers.get(run_id)
+        peer = primary.peer_sentinels.get(run_id)
         if peer is not None:
             peer.address = address
             close_command_connection(turn, peer.link)
@@ -109,7 +109,7 @@ def _update_peer_address(turn: SentinelTurn, run_id: str, address: Address) -> N
 
 def _remove_peer(turn: SentinelTurn, run_id: str) -> None:
     for primary in turn.state.primaries.values():
-        peer = primary.peers.pop(run_id, None)
+        peer = primary.peer_sentinels.pop(run_id, None)
         if peer is not None:
             release_link(turn, peer)
 
@@ -125,12 +125,12 @@ def _adopt_config(
             # Otherwise, we would switch to the replica that we promoted, but under the other
             # leader's epoch.
             abort(turn, primary, "newer-config")
-        turn.save()
+        turn.request_config_save()
         return
-    turn.emit(LogLevel.WARNING, "+config-update-from", peer)
+    turn.emit_instance_event(LogLevel.WARNING, "+config-update-from", peer)
     shown = state.announced_address(old)
     switch = f"{primary.name} {shown.host} {shown.port} {address.host} {address.port}"
-    turn.emit_text(LogLevel.WARNING, "+switch-master", switch, primary)
+    turn.emit_event(LogLevel.WARNING, "+switch-master", switch, primary)
     primary.config_epoch = config_epoch
     switch_primary_address(turn, primary, address)
     queue_client_reconfig_script(turn, primary, "observer", old, address)

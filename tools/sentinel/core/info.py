@@ -3,14 +3,14 @@
 from typing import Final
 
 from ....slots.address import Address
-from .failover import on_promoted, replica_of, resend_promotion_if_due
+from .failover import on_promoted, resend_promotion_if_due, send_replicaof
 from .messages import LogLevel, ReplyReceived
 from .state import FailoverStage, Primary, ReconfState, Replica, instance_type, primary_for
 from .storage import RUN_ID_PATTERN, add_replica, is_valid_host, parse_number, parse_port
 from .turn import SentinelTurn
 
 #: The number of publish periods to wait for a newer configuration that may be in transit.
-_CONFIG_GRACE_PERIODS: Final = 4
+_HELLO_PERIODS_BEFORE_RECONFIG: Final = 4
 _MAX_INFO_BYTES: Final = 1 << 20
 
 
@@ -21,18 +21,20 @@ def on_info(turn: SentinelTurn, event: ReplyReceived) -> None:
         return
     text = reply[:_MAX_INFO_BYTES].decode("utf-8", "replace")
     fields = dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
-    instance.info, instance.info_at = text, turn.now
+    instance.info_text, instance.info_received_at = text, turn.now
     _record_run_id(turn, instance, fields.get("run_id", ""))
     role = fields.get("role", "")
     if isinstance(instance, Primary):
         _discover_replicas(turn, instance, fields)
-        instance.offset = parse_number(fields.get("master_repl_offset", "")) or 0
+        instance.replication_offset = parse_number(fields.get("master_repl_offset", "")) or 0
     else:
         _record_replica_info(turn, instance, fields)
     if role in ("master", "slave") and role != instance.reported_role:
         instance.reported_role, instance.reported_role_at = role, turn.now
         sign = "+" if instance_type(instance) == role else "-"
-        turn.emit(LogLevel.VERBOSE, f"{sign}role-change", instance, f"new reported role is {role}")
+        turn.emit_instance_event(
+            LogLevel.VERBOSE, f"{sign}role-change", instance, f"new reported role is {role}"
+        )
     turn.mark_for_evaluation(primary_for(instance))
     if turn.state.tilt_since is None and isinstance(instance, Replica):
         if role == "master":
@@ -45,7 +47,7 @@ def _record_run_id(turn: SentinelTurn, instance: Primary | Replica, run_id: str)
     if RUN_ID_PATTERN.fullmatch(run_id) is None or run_id == instance.run_id:
         return
     if instance.run_id:
-        turn.emit(LogLevel.NOTICE, "+reboot", instance)
+        turn.emit_instance_event(LogLevel.NOTICE, "+reboot", instance)
         if isinstance(instance, Primary) and instance.reboot_down_after:
             instance.rebooted_at = turn.now
     instance.run_id = run_id
@@ -66,15 +68,15 @@ def _discover_replicas(turn: SentinelTurn, primary: Primary, fields: dict[str, s
             continue
         replica = add_replica(turn.state, primary, address, turn.now)
         if replica is not None:
-            turn.emit(LogLevel.NOTICE, "+slave", replica)
-            turn.save()
+            turn.emit_instance_event(LogLevel.NOTICE, "+slave", replica)
+            turn.request_config_save()
 
 
 def _record_replica_info(turn: SentinelTurn, replica: Replica, fields: dict[str, str]) -> None:
     seconds = fields.get("master_link_down_since_seconds", "0")
     replica.primary_link_down_ms = 1000 * (parse_number(seconds) or 0)
     if fields.get("role") != "slave":
-        replica.offset = parse_number(fields.get("master_repl_offset", "")) or 0
+        replica.replication_offset = parse_number(fields.get("master_repl_offset", "")) or 0
         return
     primary_address = (
         fields.get("master_host", ""),
@@ -87,7 +89,7 @@ def _record_replica_info(turn: SentinelTurn, replica: Replica, fields: dict[str,
     priority = parse_number(fields.get("slave_priority", ""))
     if priority is not None:
         replica.priority = priority
-    replica.offset = parse_number(fields.get("slave_repl_offset", "")) or 0
+    replica.replication_offset = parse_number(fields.get("slave_repl_offset", "")) or 0
     replica.is_announced = fields.get("replica_announced", "1") != "0"
 
 
@@ -98,7 +100,7 @@ def _on_primary_role_reported(turn: SentinelTurn, replica: Replica) -> None:
     """Handle a replica that reports the primary role, whether or not we promoted it."""
     primary, failover = replica.primary, replica.primary.failover
     if failover is not None:
-        if failover.promoted is replica and failover.stage is FailoverStage.CONFIRMATION:
+        if failover.promoted_replica is replica and failover.stage is FailoverStage.AWAIT_PROMOTION:
             on_promoted(turn, primary, replica)
         return
     demote_rogue_primary(turn, replica)
@@ -109,14 +111,14 @@ def demote_rogue_primary(turn: SentinelTurn, replica: Replica) -> None:
     primary = replica.primary
     # Wait in case another sentinel promoted it and is about to announce that. A replaced primary
     # gets no such grace period, because any writes that it still accepts are lost.
-    grace_ms = _CONFIG_GRACE_PERIODS * turn.state.timings.publish_period
+    grace_ms = _HELLO_PERIODS_BEFORE_RECONFIG * turn.state.timings.publish_period
     is_grace_over = turn.now - replica.reported_role_at > grace_ms
     if (
         (is_grace_over or replica.was_primary)
         and _is_safe_to_reconfigure(turn, replica, replica.reported_role_at)
-        and replica_of(turn, replica, primary.address)
+        and send_replicaof(turn, replica, primary.address)
     ):
-        turn.emit(LogLevel.NOTICE, "+convert-to-slave", replica)
+        turn.emit_instance_event(LogLevel.NOTICE, "+convert-to-slave", replica)
 
 
 def _is_safe_to_reconfigure(turn: SentinelTurn, replica: Replica, since: int) -> bool:
@@ -126,20 +128,20 @@ def _is_safe_to_reconfigure(turn: SentinelTurn, replica: Replica, since: int) ->
     replica was last down are ignored, because they may be outdated.
     """
     primary = replica.primary
-    if primary.reported_role != "master" or primary.info_at is None:
+    if primary.reported_role != "master" or primary.info_received_at is None:
         return False
-    if primary.down_since is not None or replica.down_since is not None:
+    if primary.sdown_since is not None or replica.sdown_since is not None:
         return False
-    if turn.now - primary.info_at >= 2 * turn.state.timings.info_period:
+    if turn.now - primary.info_received_at >= 2 * turn.state.timings.info_period:
         return False
     since = max(since, primary.sdown_changed_at, replica.sdown_changed_at)
     confirmed = sum(
         peer.hello_received_at > since
         and peer.reported_config_epoch == primary.config_epoch
         and peer.reported_current_epoch <= turn.state.current_epoch
-        for peer in primary.peers.values()
+        for peer in primary.peer_sentinels.values()
     )
-    return 1 + confirmed >= (len(primary.peers) + 1) // 2 + 1
+    return 1 + confirmed >= (len(primary.peer_sentinels) + 1) // 2 + 1
 
 
 def _on_replica_role_reported(turn: SentinelTurn, replica: Replica) -> None:
@@ -148,19 +150,19 @@ def _on_replica_role_reported(turn: SentinelTurn, replica: Replica) -> None:
     followed = Address(replica.primary_host, replica.primary_port)
     turn.resolve_host(followed.host)
     failover = primary.failover
-    if failover is not None and failover.promoted is replica:
-        if failover.stage is FailoverStage.CONFIRMATION:
+    if failover is not None and failover.promoted_replica is replica:
+        if failover.stage is FailoverStage.AWAIT_PROMOTION:
             resend_promotion_if_due(turn, replica)
         return
-    if failover is not None and failover.promoted is not None:
-        if replica.sync is ReconfState.SENT and state.is_same_address(
-            followed, failover.promoted.address
+    if failover is not None and failover.promoted_replica is not None:
+        if replica.reconf_state is ReconfState.SENT and state.is_same_address(
+            followed, failover.promoted_replica.address
         ):
-            replica.sync = ReconfState.IN_PROGRESS
-            turn.emit(LogLevel.NOTICE, "+slave-reconf-inprog", replica)
-        if replica.sync is ReconfState.IN_PROGRESS and replica.primary_link_up:
-            replica.sync = ReconfState.DONE
-            turn.emit(LogLevel.NOTICE, "+slave-reconf-done", replica)
+            replica.reconf_state = ReconfState.IN_PROGRESS
+            turn.emit_instance_event(LogLevel.NOTICE, "+slave-reconf-inprog", replica)
+        if replica.reconf_state is ReconfState.IN_PROGRESS and replica.primary_link_up:
+            replica.reconf_state = ReconfState.DONE
+            turn.emit_instance_event(LogLevel.NOTICE, "+slave-reconf-done", replica)
         return
     if state.is_same_address(followed, primary.address):
         replica.was_primary = False
@@ -174,6 +176,6 @@ def _on_replica_role_reported(turn: SentinelTurn, replica: Replica) -> None:
     if (
         turn.now - replica.primary_changed_at > grace_ms
         and _is_safe_to_reconfigure(turn, replica, replica.primary_changed_at)
-        and replica_of(turn, replica, primary.address)
+        and send_replicaof(turn, replica, primary.address)
     ):
-        turn.emit(LogLevel.NOTICE, "+fix-slave-config", replica)
+        turn.emit_instance_event(LogLevel.NOTICE, "+fix-slave-config", replica)

@@ -28,7 +28,7 @@ _RECONNECT_INTERVAL_MS: Final = 100
 #: The INFO interval while a failover is waiting for the result.
 _INFO_PERIOD_FAILOVER_MS: Final = 100
 _INFO_PERIOD_UNSTABLE_MS: Final = 1_000
-_DUE_TOLERANCE_MS: Final = 50
+_PERIODIC_TASK_EARLY_MS: Final = 50
 #: Error codes for authentication and ACL failures.
 _AUTH_ERROR_CODES: Final = ("NOAUTH", "NOPERM", "WRONGPASS")
 
@@ -41,15 +41,15 @@ def instances_using_link(state: SentinelState, link: Link) -> list[Instance]:
 # ---- connections ---------------------------------------------------------------------------------
 
 
-def on_opened(turn: SentinelTurn, event: ConnectionOpened) -> None:
+def on_connection_opened(turn: SentinelTurn, event: ConnectionOpened) -> None:
     """Authenticate and name a new connection, then send its initial commands."""
-    link = turn.state.connections.get(event.connection)
+    link = turn.state.link_by_connection_id.get(event.connection)
     users = instances_using_link(turn.state, link) if link is not None else []
     if link is None or not users:
-        turn.close(event.connection)
+        turn.close_connection(event.connection)
         return
     instance = users[0]
-    is_pubsub = event.connection == link.events
+    is_pubsub = event.connection == link.pubsub_connection_id
     name = f"sentinel-{turn.state.my_id[:8]}-{'pubsub' if is_pubsub else 'cmd'}"
     setup_commands = [args for args in (_auth_command(turn.state, instance),) if args]
     setup_commands.append(("CLIENT", "SETNAME", name))
@@ -63,7 +63,7 @@ def on_opened(turn: SentinelTurn, event: ConnectionOpened) -> None:
         return
     link.command_opened_at = turn.now
     link.local_host = event.local_host
-    link.pending_commands = 0
+    link.pending_command_count = 0
     # The pub/sub connection still has to be opened.
     _schedule_reconnect(turn, link)
     for args in setup_commands:
@@ -89,12 +89,12 @@ def _auth_command(state: SentinelState, instance: Instance) -> tuple[str, ...]:
     return ("AUTH", user, password) if user else ("AUTH", password)
 
 
-def on_closed(turn: SentinelTurn, event: ConnectionClosed) -> None:
+def on_connection_closed(turn: SentinelTurn, event: ConnectionClosed) -> None:
     """Handle a lost connection, which is the first sign that an instance may be down."""
-    link = turn.state.connections.pop(event.connection, None)
+    link = turn.state.link_by_connection_id.pop(event.connection, None)
     if link is None:
         return
-    if event.connection == link.events:
+    if event.connection == link.pubsub_connection_id:
         _reset_pubsub_connection(turn, link)
     else:
         _reset_command_connection(turn, link)
@@ -104,14 +104,14 @@ def on_closed(turn: SentinelTurn, event: ConnectionClosed) -> None:
 
 
 def _reset_pubsub_connection(turn: SentinelTurn, link: Link) -> None:
-    link.events = link.pubsub_opened_at = None
+    link.pubsub_connection_id = link.pubsub_opened_at = None
     link.is_subscribed = False
     _schedule_reconnect(turn, link)
 
 
 def _reset_command_connection(turn: SentinelTurn, link: Link) -> None:
-    link.commands = link.command_opened_at = None
-    link.pending_commands = 0
+    link.command_connection_id = link.command_opened_at = None
+    link.pending_command_count = 0
     _schedule_reconnect(turn, link)
 
 
@@ -121,13 +121,13 @@ def _schedule_reconnect(turn: SentinelTurn, link: Link) -> None:
 
 def close_command_connection(turn: SentinelTurn, link: Link) -> None:
     """Close the command connection, and schedule a reconnect."""
-    turn.close(link.commands)
+    turn.close_connection(link.command_connection_id)
     _reset_command_connection(turn, link)
 
 
 def close_pubsub_connection(turn: SentinelTurn, link: Link) -> None:
     """Close the pub/sub connection, and schedule a reconnect."""
-    turn.close(link.events)
+    turn.close_connection(link.pubsub_connection_id)
     _reset_pubsub_connection(turn, link)
 
 
@@ -150,22 +150,24 @@ def _connect(turn: SentinelTurn, instance: Instance) -> None:
     link, now = instance.link, turn.now
     if instance.address.port == 0:
         return
-    is_connecting = link.commands is not None and link.command_opened_at is None
+    is_connecting = link.command_connection_id is not None and link.command_opened_at is None
     if is_connecting and now - link.connect_attempted_at > _CONNECT_TIMEOUT_MS:
         close_command_connection(turn, link)
-    needs_events = not isinstance(instance, PeerSentinel) and link.events is None
-    if link.commands is not None and not (needs_events and link.command_opened_at is not None):
+    needs_events = not isinstance(instance, PeerSentinel) and link.pubsub_connection_id is None
+    if link.command_connection_id is not None and not (
+        needs_events and link.command_opened_at is not None
+    ):
         return
-    is_down = instance.down_since is not None and now - instance.down_since > 10_000
+    is_down = instance.sdown_since is not None and now - instance.sdown_since > 10_000
     period = turn.state.timings.ping_period if is_down else _RECONNECT_INTERVAL_MS
     if now - link.connect_attempted_at < period:
         turn.schedule_tick(link.connect_attempted_at + period)
         return
     link.connect_attempted_at = now
-    if link.commands is None:
-        link.commands = turn.connect(link, instance.address)
+    if link.command_connection_id is None:
+        link.command_connection_id = turn.connect(link, instance.address)
     else:
-        link.events = turn.connect(link, instance.address)
+        link.pubsub_connection_id = turn.connect(link, instance.address)
 
 
 def _reconnect_if_silent(turn: SentinelTurn, instance: Instance) -> None:
@@ -197,7 +199,7 @@ def run_periodic_tasks(turn: SentinelTurn, instance: Instance) -> None:
     _reconnect_if_silent(turn, instance)
     _connect(turn, instance)
     link, timings = instance.link, turn.state.timings
-    if link.command_opened_at is None or link.pending_commands >= MAX_PENDING_COMMANDS:
+    if link.command_opened_at is None or link.pending_command_count >= MAX_PENDING_COMMANDS:
         return
     ping_period = min(timings.ping_period, max(100, instance.down_after // 4))
     if _is_due(turn, link.pinged_at, ping_period):
@@ -212,7 +214,7 @@ def run_periodic_tasks(turn: SentinelTurn, instance: Instance) -> None:
 
 def _is_due(turn: SentinelTurn, last_at: int, period: int) -> bool:
     """Return whether a periodic action is due, or so nearly due that it can share this tick."""
-    is_due = turn.now - last_at >= period - min(period // 4, _DUE_TOLERANCE_MS)
+    is_due = turn.now - last_at >= period - min(period // 4, _PERIODIC_TASK_EARLY_MS)
     turn.schedule_tick((turn.now if is_due else last_at) + period)
     return is_due
 
@@ -228,19 +230,19 @@ def _info_period(turn: SentinelTurn, instance: DataInstance) -> int:
     """Return the interval between INFO requests, which is much shorter during a failover."""
     usual = turn.state.timings.info_period
     if isinstance(instance, Primary):
-        is_new = turn.now - instance.changed_at < usual
+        is_new = turn.now - instance.topology_changed_at < usual
         return min(usual, _INFO_PERIOD_UNSTABLE_MS) if is_new else usual
     assert isinstance(instance, Replica)
     primary = instance.primary
     failover = primary.failover
     followed = Address(instance.primary_host, instance.primary_port)
     if failover is not None and (
-        instance is failover.promoted
-        or instance.sync in (ReconfState.SENT, ReconfState.IN_PROGRESS)
+        instance is failover.promoted_replica
+        or instance.reconf_state in (ReconfState.SENT, ReconfState.IN_PROGRESS)
     ):
         return min(usual, _INFO_PERIOD_FAILOVER_MS)
     if (
-        primary.down_since is not None
+        primary.sdown_since is not None
         or failover is not None
         or instance.primary_link_down_ms
         or not instance.primary_link_up
@@ -276,7 +278,7 @@ def send_hello(turn: SentinelTurn, instance: Instance) -> None:
 
 def send_hello_to_all(turn: SentinelTurn, primary: Primary) -> None:
     """Send a hello to all instances immediately, to propagate a new configuration."""
-    for instance in (primary, *primary.replicas.values(), *primary.peers.values()):
+    for instance in (primary, *primary.replicas.values(), *primary.peer_sentinels.values()):
         send_hello(turn, instance)
 
 
@@ -292,7 +294,7 @@ def on_pong(turn: SentinelTurn, event: ReplyReceived) -> None:
         record_valid_reply(link, turn.now)
         if isinstance(instance, Primary) and text.startswith("PONG"):
             instance.rebooted_at = None
-        if instance.down_since is not None:
+        if instance.sdown_since is not None:
             turn.mark_for_evaluation(primary_for(instance))
             turn.schedule_tick(turn.now + 1)
     elif text.startswith(_AUTH_ERROR_CODES):
@@ -302,7 +304,7 @@ def on_pong(turn: SentinelTurn, event: ReplyReceived) -> None:
         close_pubsub_connection(turn, link)
     elif text.startswith("BUSY") and isinstance(instance, Primary | Replica):
         # Only try once: a script that has written data can't be killed.
-        if instance.down_since is None or instance.sent_script_kill:
+        if instance.sdown_since is None or instance.sent_script_kill:
             return
         instance.sent_script_kill = turn.send_command(instance, CommandKind.OTHER, "SCRIPT", "KILL")
 

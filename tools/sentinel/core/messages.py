@@ -1,8 +1,8 @@
 """The inputs and outputs of the sentinel core.
 
 The fields of `Outputs` must be executed in order. **Our epochs and votes must be persisted before
-any other process can observe them.** If `save` fails, commands marked with `requires_saved_state`
-must not be sent, and are reported back with a reply of None.
+any other process can observe them.** If `config_lines_to_save` fails, commands marked with
+`requires_saved_state` must not be sent, and are reported back with a reply of None.
 """
 
 import enum
@@ -27,7 +27,7 @@ class CommandKind(enum.Enum):
     PING = "ping"
     INFO = "info"
     HELLO = "hello"
-    IS_DOWN = "is-master-down-by-addr"
+    IS_MASTER_DOWN = "is-master-down-by-addr"
     SUBSCRIBE = "subscribe"
     PROMOTE = "promote"
     OTHER = "other"
@@ -56,7 +56,7 @@ class ReplyReceived:
     """The reply to a command. `reply` is None if the command was never sent."""
 
     connection: int
-    question: CommandKind
+    command_kind: CommandKind
     instance: Instance
     reply: Reply
 
@@ -82,7 +82,7 @@ class ScriptEnded:
     """A script has exited. `signal` is 0 for a normal exit, and 99 if it failed to start."""
 
     job_id: int
-    status: int
+    exit_status: int
     signal: int = 0
 
 
@@ -117,12 +117,12 @@ class Connect:
 
 
 @frozen
-class Send:
+class SendCommand:
     """Send a command, and report `ReplyReceived`."""
 
     connection: int
-    words: tuple[str, ...]
-    question: CommandKind
+    args: tuple[str, ...]
+    command_kind: CommandKind
     instance: Instance
     #: Whether the command exposes state that must be persisted first.
     requires_saved_state: bool = False
@@ -133,7 +133,7 @@ class RunScript:
     """Run a program, and report `ScriptStarted` and `ScriptEnded`."""
 
     job_id: int
-    words: tuple[str, ...]
+    args: tuple[str, ...]
 
 
 class LogLevel(enum.IntEnum):
@@ -159,17 +159,17 @@ class Outputs:
     """The effects of one step, which must be executed in field order."""
 
     #: The `sentinel ...` lines to write to the configuration file and fsync.
-    save: tuple[str, ...] | None = None
-    close: Sequence[int] = ()
-    connect: Sequence[Connect] = ()
-    send: Sequence[Send] = ()
+    config_lines_to_save: tuple[str, ...] | None = None
+    connections_to_close: Sequence[int] = ()
+    connections_to_open: Sequence[Connect] = ()
+    commands_to_send: Sequence[SendCommand] = ()
     events: Sequence[Event] = ()
-    scripts: Sequence[RunScript] = ()
-    kill_scripts: Sequence[int] = ()
+    scripts_to_run: Sequence[RunScript] = ()
+    scripts_to_kill: Sequence[int] = ()
     #: Host names to resolve.
-    resolve: Sequence[str] = ()
+    hosts_to_resolve: Sequence[str] = ()
     #: Exit immediately (SENTINEL SIMULATE-FAILURE).
-    crash: bool = False
+    must_crash: bool = False
 
 
 #: The empty result, which most steps produce.

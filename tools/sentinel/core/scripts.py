@@ -20,49 +20,53 @@ def running_count(jobs: list[ScriptJob]) -> int:
 
 def on_tick(turn: SentinelTurn) -> None:
     """Start queued scripts, and kill scripts that have timed out."""
-    jobs, timings = turn.state.scripts, turn.state.timings
+    jobs, timings = turn.state.script_jobs, turn.state.timings
     free = MAX_RUNNING_SCRIPTS - running_count(jobs)
     for job in jobs:
-        if job.started_at is None and job.not_before <= turn.now and free > 0:
+        if job.started_at is None and job.earliest_start_at <= turn.now and free > 0:
             free -= 1
             job.started_at = turn.now
-            job.tries += 1
+            job.attempt_count += 1
             turn.run_script(job)
         elif job.started_at is not None and turn.now - job.started_at > timings.script_max_runtime:
-            turn.emit_text(LogLevel.WARNING, "-script-timeout", f"{job.words[0]} {job.process_id}")
+            turn.emit_event(LogLevel.WARNING, "-script-timeout", f"{job.args[0]} {job.process_id}")
             job.started_at = turn.now
             turn.kill_script(job)
         elif job.started_at is None:
-            turn.schedule_tick(job.not_before)
+            turn.schedule_tick(job.earliest_start_at)
 
 
 def on_script_started(turn: SentinelTurn, event: ScriptStarted) -> None:
     """Record the process ID of a script that has started."""
-    for job in turn.state.scripts:
+    for job in turn.state.script_jobs:
         if job.job_id == event.job_id:
             job.process_id = event.process_id
-    turn.emit_text(LogLevel.DEBUG, "+script-child", str(event.process_id))
+    turn.emit_event(LogLevel.DEBUG, "+script-child", str(event.process_id))
 
 
 def on_script_ended(turn: SentinelTurn, event: ScriptEnded) -> None:
     """Remove a finished script, or schedule a retry if it requested one or was killed."""
     state = turn.state
-    job = next((job for job in state.scripts if job.job_id == event.job_id), None)
+    job = next((job for job in state.script_jobs if job.job_id == event.job_id), None)
     if job is None:
         return
     # A queued script may be able to start now.
     turn.schedule_tick(turn.now + 1)
-    ending = f"{job.process_id} {event.status} {event.signal}"
-    turn.emit_text(LogLevel.DEBUG, "-script-child", ending)
-    if (event.signal or event.status == _RETRY_EXIT_STATUS) and job.tries < MAX_SCRIPT_ATTEMPTS:
+    ending = f"{job.process_id} {event.exit_status} {event.signal}"
+    turn.emit_event(LogLevel.DEBUG, "-script-child", ending)
+    if (
+        event.signal or event.exit_status == _RETRY_EXIT_STATUS
+    ) and job.attempt_count < MAX_SCRIPT_ATTEMPTS:
         job.started_at, job.process_id = None, 0
-        job.not_before = turn.now + state.timings.script_retry_delay * 2 ** (job.tries - 1)
-        return
-    if event.signal or event.status:
-        turn.emit_text(
-            LogLevel.WARNING, "-script-error", f"{job.words[0]} {event.signal} {event.status}"
+        job.earliest_start_at = turn.now + state.timings.script_retry_delay * 2 ** (
+            job.attempt_count - 1
         )
-    state.scripts.remove(job)
+        return
+    if event.signal or event.exit_status:
+        turn.emit_event(
+            LogLevel.WARNING, "-script-error", f"{job.args[0]} {event.signal} {event.exit_status}"
+        )
+    state.script_jobs.remove(job)
 
 
 def queue_client_reconfig_script(

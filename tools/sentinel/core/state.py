@@ -52,14 +52,14 @@ class Link:
     pinged_at: int = -1_000_000
     connect_attempted_at: int = -1_000_000
     #: The command connection, which is set as soon as it is requested.
-    commands: int | None = None
+    command_connection_id: int | None = None
     command_opened_at: int | None = None
     #: The pub/sub connection, which receives hello messages.
-    events: int | None = None
+    pubsub_connection_id: int | None = None
     pubsub_opened_at: int | None = None
     is_subscribed: bool = False
     pubsub_received_at: int = 0
-    pending_commands: int = 0
+    pending_command_count: int = 0
     #: Our own address, as seen by the instance.
     local_host: str = ""
 
@@ -80,7 +80,7 @@ class Instance:
     down_after: int
     run_id: str = ""
     #: When this sentinel marked the instance as subjectively down (S_DOWN).
-    down_since: int | None = None
+    sdown_since: int | None = None
     #: When the instance last entered or left the S_DOWN state.
     sdown_changed_at: int = 0
     hello_sent_at: int = -1_000_000
@@ -90,13 +90,13 @@ class Instance:
 class DataInstance(Instance):
     """A primary or replica, with the data from its last INFO reply."""
 
-    info: str = ""
-    info_at: int | None = None
+    info_text: str = ""
+    info_received_at: int | None = None
     info_requested_at: int = -1_000_000
     reported_role: str = ""
     reported_role_at: int = 0
     sent_script_kill: bool = False
-    offset: int = 0
+    replication_offset: int = 0
 
 
 class ReconfState(enum.Enum):
@@ -120,7 +120,7 @@ class Replica(DataInstance):
     primary_link_up: bool = False
     primary_link_down_ms: int = 0
     primary_changed_at: int = 0
-    sync: ReconfState = ReconfState.NONE
+    reconf_state: ReconfState = ReconfState.NONE
     reconf_sent_at: int = 0
     was_primary: bool = False
 
@@ -136,9 +136,9 @@ class PeerSentinel(Instance):
 
     primary: "Primary"
     reports_primary_down: bool = False
-    asked_at: int = -1_000_000
-    replied_at: int = -1_000_000
-    vote: str = ""
+    down_query_sent_at: int = -1_000_000
+    down_reply_received_at: int = -1_000_000
+    voted_leader_id: str = ""
     vote_epoch: int = 0
     hello_received_at: int = 0
     #: The primary's configuration epoch in this peer's last hello message.
@@ -151,11 +151,11 @@ class FailoverStage(enum.Enum):
 
     NONE = "none"
     ELECTION = "wait_start"
-    SELECTION = "select_slave"
+    REPLICA_SELECTION = "select_slave"
     PROMOTION = "send_slaveof_noone"
-    CONFIRMATION = "wait_promotion"
+    AWAIT_PROMOTION = "wait_promotion"
     RECONFIGURATION = "reconf_slaves"
-    SWITCH = "update_config"
+    SWITCH_ADDRESS = "update_config"
 
 
 @define(eq=False)
@@ -167,16 +167,16 @@ class Failover:
     is_forced: bool = False
     stage: FailoverStage = FailoverStage.ELECTION
     stage_entered_at: int = 0
-    promoted: Replica | None = None
+    promoted_replica: Replica | None = None
     #: When the promotion command was last sent.
     promotion_sent_at: int = 0
     #: When writes to a healthy primary were paused to let the replica catch up.
-    paused_at: int | None = None
+    writes_paused_at: int | None = None
 
     @property
-    def is_promoted(self) -> bool:
+    def is_promotion_confirmed(self) -> bool:
         """Whether the promotion was confirmed, after which it can't be rolled back."""
-        return self.stage in (FailoverStage.RECONFIGURATION, FailoverStage.SWITCH)
+        return self.stage in (FailoverStage.RECONFIGURATION, FailoverStage.SWITCH_ADDRESS)
 
 
 @define(eq=False)
@@ -196,31 +196,36 @@ class Primary(DataInstance):
     renamed_commands: dict[str, str] = field(factory=dict)
     config_epoch: int = 0
     #: When its address last changed or a replica was added. More changes are likely to follow.
-    changed_at: int = 0
+    topology_changed_at: int = 0
     #: The sentinel that we last voted for, and the epoch of that vote.
-    leader: str = ""
+    voted_leader_id: str = ""
     leader_epoch: int = 0
     #: When a quorum agreed that the primary is objectively down (O_DOWN).
     odown_since: int | None = None
     failover: Failover | None = None
     #: The number of failover attempts since the primary failed.
     failover_attempts: int = 0
-    #: The earliest time at which we may start a failover, unless the `awaited` sentinel is down.
+    #: The earliest time at which we may start a failover, unless the `expected_leader_id` sentinel
+    #: is down.
     next_failover_at: int = -1_000_000
     #: The ID of the other sentinel that is expected to lead the failover, if any.
-    awaited: str = ""
+    expected_leader_id: str = ""
     replicas: dict[str, Replica] = field(factory=dict)
-    peers: dict[str, PeerSentinel] = field(factory=dict)
+    peer_sentinels: dict[str, PeerSentinel] = field(factory=dict)
 
     @property
     def current_address(self) -> Address:
         """The address given to clients, which changes as soon as a promotion is confirmed."""
         failover = self.failover
-        if failover is not None and failover.is_promoted and failover.promoted is not None:
-            return failover.promoted.address
+        if (
+            failover is not None
+            and failover.is_promotion_confirmed
+            and failover.promoted_replica is not None
+        ):
+            return failover.promoted_replica.address
         return self.address
 
-    def command(self, name: str) -> str:
+    def renamed_command(self, name: str) -> str:
         """Return the name that a command has on these instances (see `rename-command`)."""
         return self.renamed_commands.get(name.lower(), name)
 
@@ -230,10 +235,10 @@ class ScriptJob:
     """A queued or running script."""
 
     job_id: int
-    words: tuple[str, ...]
+    args: tuple[str, ...]
     started_at: int | None = None
-    not_before: int = 0
-    tries: int = 0
+    earliest_start_at: int = 0
+    attempt_count: int = 0
     process_id: int = 0
 
 
@@ -246,10 +251,10 @@ class SentinelState:
     primaries: dict[str, Primary] = field(factory=dict)
     timings: Timings = field(factory=Timings)
     tilt_since: int | None = None
-    scripts: list[ScriptJob] = field(factory=list)
-    connections: dict[int, Link] = field(factory=dict)
+    script_jobs: list[ScriptJob] = field(factory=list)
+    link_by_connection_id: dict[int, Link] = field(factory=dict)
     last_connection_id: int = 0
-    last_job_id: int = 0
+    last_script_job_id: int = 0
     announce_ip: str = ""
     announce_port: int = 0
     #: The port that we announce, unless `announce-port` is set.
@@ -264,15 +269,17 @@ class SentinelState:
     #: The crash points enabled by SENTINEL SIMULATE-FAILURE.
     simulated_crash_points: frozenset[str] = frozenset()
     #: Maps host names to IP addresses, as resolved by the I/O layer.
-    names: dict[str, str] = field(factory=dict)
+    ip_by_hostname: dict[str, str] = field(factory=dict)
 
     def needs_resolving(self, host: str) -> bool:
         """Return whether `host` is a name that still has to be resolved."""
-        return self.resolve_hostnames and not is_ip(host) and host.lower() not in self.names
+        return (
+            self.resolve_hostnames and not is_ip(host) and host.lower() not in self.ip_by_hostname
+        )
 
     def resolved_ip(self, host: str) -> str:
         """Return a host's IP address, or its name if it hasn't been resolved yet."""
-        return self.names.get(host.lower(), host)
+        return self.ip_by_hostname.get(host.lower(), host)
 
     def announced_address(self, address: Address) -> Address:
         """Return an address in the form that is announced to clients and other instances."""
@@ -295,7 +302,7 @@ class SentinelState:
             yield primary, primary
             for replica in list(primary.replicas.values()):
                 yield primary, replica
-            for peer in list(primary.peers.values()):
+            for peer in list(primary.peer_sentinels.values()):
                 yield primary, peer
 
 

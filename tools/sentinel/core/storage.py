@@ -55,7 +55,7 @@ def add_primary(
         down_after=timings.default_down_after,
         reported_role="master",
         reported_role_at=now,
-        changed_at=now,
+        topology_changed_at=now,
         name=name,
         quorum=quorum,
         failover_timeout=timings.default_failover_timeout,
@@ -80,7 +80,7 @@ def add_replica(
         primary_changed_at=now,
     )
     primary.replicas[str(address)] = replica
-    primary.changed_at = now
+    primary.topology_changed_at = now
     return replica
 
 
@@ -90,9 +90,9 @@ def add_peer(
     """Add a peer sentinel, reusing its link if it also monitors another of our primaries."""
     link = next(
         (
-            other.peers[run_id].link
+            other.peer_sentinels[run_id].link
             for other in state.primaries.values()
-            if run_id in other.peers and other is not primary
+            if run_id in other.peer_sentinels and other is not primary
         ),
         None,
     )
@@ -104,7 +104,7 @@ def add_peer(
         primary=primary,
         hello_received_at=now,
     )
-    primary.peers[run_id] = peer
+    primary.peer_sentinels[run_id] = peer
     return peer
 
 
@@ -188,7 +188,7 @@ def apply_config_line(state: SentinelState, tokens: Sequence[str], now: int) -> 
         if not quorum:
             raise SettingError("Quorum must be 1 or greater.")
         add_primary(state, values[0], address, quorum, now)
-    elif len(values) >= 2 and _apply_to_primary(state, name, values, now):
+    elif len(values) >= 2 and _apply_primary_directive(state, name, values, now):
         return
     else:
         raise SettingError("Unrecognized sentinel configuration statement.")
@@ -204,7 +204,9 @@ def parse_address(state: SentinelState, host: str, text: str) -> Address:
     return Address(host, found)
 
 
-def _apply_to_primary(state: SentinelState, name: str, values: Sequence[str], now: int) -> bool:
+def _apply_primary_directive(
+    state: SentinelState, name: str, values: Sequence[str], now: int
+) -> bool:
     """Apply a per-primary directive, and return whether it was recognized."""
     known = name in _PRIMARY_DIRECTIVES and len(values) == 2
     known = known or (name in ("known-replica", "known-slave", "rename-command"))
@@ -228,7 +230,7 @@ def _apply_to_primary(state: SentinelState, name: str, values: Sequence[str], no
         if add_replica(state, primary, address, now) is None:
             raise SettingError("Duplicate hostname and port for replica.")
     elif len(values) == 4 and name == "known-sentinel":
-        if values[3] in primary.peers:
+        if values[3] in primary.peer_sentinels:
             raise SettingError("Duplicate runid for sentinel.")
         add_peer(state, primary, values[3], parse_address(state, values[1], values[2]), now)
     else:
@@ -239,7 +241,7 @@ def _apply_to_primary(state: SentinelState, name: str, values: Sequence[str], no
 
 def propagate_down_after(primary: Primary) -> None:
     """Copy a primary's down-after period to its replicas and sentinels."""
-    for instance in [*primary.replicas.values(), *primary.peers.values()]:
+    for instance in [*primary.replicas.values(), *primary.peer_sentinels.values()]:
         instance.down_after = primary.down_after
 
 
@@ -283,7 +285,7 @@ def config_lines(state: SentinelState) -> tuple[str, ...]:
 
 
 #: These directives are omitted when they have their default values.
-_DEFAULTS: Final = {
+_OMITTED_DIRECTIVE_DEFAULTS: Final = {
     "down-after-milliseconds": 30_000,
     "failover-timeout": 180_000,
     "parallel-syncs": 1,
@@ -299,14 +301,14 @@ def _primary_config_lines(state: SentinelState, primary: Primary) -> list[tuple[
     ]
     for directive, (attribute, _) in _PRIMARY_DIRECTIVES.items():
         value = getattr(primary, attribute)
-        if value != _DEFAULTS.get(directive, ""):
+        if value != _OMITTED_DIRECTIVE_DEFAULTS.get(directive, ""):
             lines.append((directive, name, value))
     for replica in primary.replicas.values():
         # During a failover, save the old primary as a replica, in place of the promoted one.
         is_promoted = state.is_same_address(replica.address, current)
         address = state.announced_address(primary.address if is_promoted else replica.address)
         lines.append(("known-replica", name, address.host, address.port))
-    for peer in primary.peers.values():
+    for peer in primary.peer_sentinels.values():
         address = state.announced_address(peer.address)
         lines.append(("known-sentinel", name, address.host, address.port, peer.run_id))
     lines += [("rename-command", name, old, new) for old, new in primary.renamed_commands.items()]

@@ -23,7 +23,7 @@ def switch_primary_address(turn: SentinelTurn, primary: Primary, address: Addres
     primary.address = address
     primary.link = new_link(turn.now) if promoted is None else promoted.link
     primary.run_id = "" if promoted is None else promoted.run_id
-    primary.info, primary.info_at = "", None
+    primary.info_text, primary.info_received_at = "", None
     primary.info_requested_at = turn.now - turn.state.timings.info_period
     primary.replicas.clear()
     known = [(each.address, each) for each in replicas if each is not promoted]
@@ -37,16 +37,20 @@ def switch_primary_address(turn: SentinelTurn, primary: Primary, address: Addres
             added.link, added.was_primary = old_link, True
         else:
             _copy_replica_state(replica, added)
-        turn.emit(LogLevel.NOTICE, "+slave", added)
-    turn.save()
+        turn.emit_instance_event(LogLevel.NOTICE, "+slave", added)
+    turn.request_config_save()
     turn.mark_for_evaluation(primary)
 
 
 def _copy_replica_state(old: Replica, new: Replica) -> None:
     """Carry a replica's link and INFO data over to its entry under the new primary."""
     new.link, new.run_id = old.link, old.run_id
-    new.down_since, new.sdown_changed_at = old.down_since, old.sdown_changed_at
-    new.info, new.info_at, new.offset = old.info, old.info_at, old.offset
+    new.sdown_since, new.sdown_changed_at = old.sdown_since, old.sdown_changed_at
+    new.info_text, new.info_received_at, new.replication_offset = (
+        old.info_text,
+        old.info_received_at,
+        old.replication_offset,
+    )
     new.priority, new.is_announced = old.priority, old.is_announced
     new.primary_host, new.primary_port = old.primary_host, old.primary_port
     new.reported_role, new.was_primary = old.reported_role, old.was_primary
@@ -54,21 +58,21 @@ def _copy_replica_state(old: Replica, new: Replica) -> None:
 
 def _reset_failover_state(turn: SentinelTurn, primary: Primary) -> None:
     primary.failover = None
-    primary.down_since = primary.odown_since = primary.rebooted_at = None
-    primary.awaited = ""
-    primary.next_failover_at = primary.changed_at = turn.now
+    primary.sdown_since = primary.odown_since = primary.rebooted_at = None
+    primary.expected_leader_id = ""
+    primary.next_failover_at = primary.topology_changed_at = turn.now
     primary.failover_attempts = 0
     primary.sent_script_kill = False
     primary.reported_role, primary.reported_role_at = "master", turn.now
-    for peer in primary.peers.values():
+    for peer in primary.peer_sentinels.values():
         peer.reports_primary_down = False
 
 
 def reset_primary(turn: SentinelTurn, primary: Primary) -> None:
     """Discard the known replicas and sentinels, and any failover (SENTINEL RESET)."""
-    others = [*primary.replicas.values(), *primary.peers.values()]
+    others = [*primary.replicas.values(), *primary.peer_sentinels.values()]
     primary.replicas.clear()
-    primary.peers.clear()
+    primary.peer_sentinels.clear()
     for instance in others:
         release_link(turn, instance)
     close_command_connection(turn, primary.link)
@@ -76,14 +80,14 @@ def reset_primary(turn: SentinelTurn, primary: Primary) -> None:
     primary.link = new_link(turn.now)
     primary.run_id = ""
     _reset_failover_state(turn, primary)
-    turn.emit(LogLevel.WARNING, "+reset-master", primary)
-    turn.save()
+    turn.emit_instance_event(LogLevel.WARNING, "+reset-master", primary)
+    turn.request_config_save()
 
 
 def stop_monitoring(turn: SentinelTurn, primary: Primary) -> None:
     """Stop monitoring a primary (SENTINEL REMOVE)."""
-    turn.emit(LogLevel.WARNING, "-monitor", primary)
+    turn.emit_instance_event(LogLevel.WARNING, "-monitor", primary)
     del turn.state.primaries[primary.name]
-    for instance in (primary, *primary.replicas.values(), *primary.peers.values()):
+    for instance in (primary, *primary.replicas.values(), *primary.peer_sentinels.values()):
         release_link(turn, instance)
-    turn.save()
+    turn.request_config_save()

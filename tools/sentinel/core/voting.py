@@ -26,8 +26,8 @@ def raise_epoch(turn: SentinelTurn, primary: Primary, epoch: int) -> None:
     """Advance the current epoch to `epoch`, if that is newer."""
     if epoch > turn.state.current_epoch:
         turn.state.current_epoch = epoch
-        turn.save()
-        turn.emit_text(LogLevel.WARNING, "+new-epoch", str(epoch), primary)
+        turn.request_config_save()
+        turn.emit_event(LogLevel.WARNING, "+new-epoch", str(epoch), primary)
 
 
 def vote(turn: SentinelTurn, primary: Primary, epoch: int, candidate: str) -> None:
@@ -36,15 +36,15 @@ def vote(turn: SentinelTurn, primary: Primary, epoch: int, candidate: str) -> No
     raise_epoch(turn, primary, epoch)
     if has_voted(primary, epoch) or state.current_epoch > epoch:
         return
-    primary.leader, primary.leader_epoch = candidate, epoch
-    turn.save()
-    turn.emit_text(LogLevel.WARNING, "+vote-for-leader", f"{candidate} {epoch}", primary)
+    primary.voted_leader_id, primary.leader_epoch = candidate, epoch
+    turn.request_config_save()
+    turn.emit_event(LogLevel.WARNING, "+vote-for-leader", f"{candidate} {epoch}", primary)
     if candidate != state.my_id:
         delay_ms = min(2 * primary.failover_timeout, LEADER_TIMEOUT_MS) + turn.rng.randrange(
             MAX_RETRY_JITTER_MS
         )
         primary.next_failover_at = turn.now + delay_ms
-        primary.awaited = candidate
+        primary.expected_leader_id = candidate
 
 
 def has_voted(primary: Primary, epoch: int) -> bool:
@@ -55,16 +55,18 @@ def has_voted(primary: Primary, epoch: int) -> bool:
 def count_votes(turn: SentinelTurn, primary: Primary, epoch: int) -> Counter[str]:
     """Count the known votes for each candidate in an epoch."""
     votes = Counter(
-        peer.vote for peer in primary.peers.values() if peer.vote and peer.vote_epoch == epoch
+        peer.voted_leader_id
+        for peer in primary.peer_sentinels.values()
+        if peer.voted_leader_id and peer.vote_epoch == epoch
     )
-    if primary.leader and primary.leader_epoch == epoch:
-        votes[primary.leader] += 1
+    if primary.voted_leader_id and primary.leader_epoch == epoch:
+        votes[primary.voted_leader_id] += 1
     return votes
 
 
 def votes_needed(turn: SentinelTurn, primary: Primary) -> int:
     """Return the votes needed to win: a majority of known sentinels, and at least the quorum."""
-    return max((len(primary.peers) + 1) // 2 + 1, primary.quorum)
+    return max((len(primary.peer_sentinels) + 1) // 2 + 1, primary.quorum)
 
 
 def election_winner(turn: SentinelTurn, primary: Primary, epoch: int) -> str | None:
@@ -76,5 +78,6 @@ def election_winner(turn: SentinelTurn, primary: Primary, epoch: int) -> str | N
 def have_all_peers_voted(turn: SentinelTurn, primary: Primary, epoch: int) -> bool:
     """Return whether all reachable peers have voted, so that no more votes can arrive."""
     return all(
-        peer.vote_epoch >= epoch or peer.down_since is not None for peer in primary.peers.values()
+        peer.vote_epoch >= epoch or peer.sdown_since is not None
+        for peer in primary.peer_sentinels.values()
     )

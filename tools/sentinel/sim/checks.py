@@ -6,7 +6,7 @@ from typing import Final
 
 from attrs import define, field
 
-from ..core.messages import Event, Send
+from ..core.messages import Event, SendCommand
 from .world import PRIMARY_NAME, FakeServer, SentinelProcess, SentinelWorld, SimulatedProcess
 
 _WARM_UP_MS: Final = 5_000
@@ -27,12 +27,12 @@ class InvariantChecker:
     """Checks invariants on the sentinels' outputs, and collects violations in `problems`."""
 
     problems: list[str] = field(factory=list)
-    leaders: dict[int, set[int]] = field(factory=lambda: defaultdict(set))
-    promotions: dict[int, set[int]] = field(factory=lambda: defaultdict(set))
+    leaders_by_epoch: dict[int, set[int]] = field(factory=lambda: defaultdict(set))
+    promoted_ports_by_epoch: dict[int, set[int]] = field(factory=lambda: defaultdict(set))
     votes: dict[tuple[int, str], set[str]] = field(factory=lambda: defaultdict(set))
     config_epochs: dict[int, int] = field(factory=lambda: defaultdict(int))
 
-    def watch(self, sentinel: SentinelProcess, output: Event | Send) -> None:
+    def check_output(self, sentinel: SentinelProcess, output: Event | SendCommand) -> None:
         """Check the invariants for one output.
 
         Each epoch has at most one leader, one promotion and one vote per sentinel, and
@@ -40,25 +40,30 @@ class InvariantChecker:
         """
         config_epoch = sentinel.core.state.primaries[PRIMARY_NAME].config_epoch
         is_later = config_epoch >= self.config_epochs[sentinel.port]
-        self._check(is_later, f"{sentinel.port} went back to an older configuration")
+        self._check_invariant(is_later, f"{sentinel.port} went back to an older configuration")
         self.config_epochs[sentinel.port] = config_epoch
         if isinstance(output, Event):
             if output.name == "+vote-for-leader":
                 leader, epoch = output.text.split()
                 votes = self.votes[sentinel.port, epoch]
                 votes.add(leader)
-                self._check(len(votes) == 1, f"{sentinel.port} voted twice in epoch {epoch}")
+                self._check_invariant(
+                    len(votes) == 1, f"{sentinel.port} voted twice in epoch {epoch}"
+                )
             return
         failover = sentinel.core.state.primaries[PRIMARY_NAME].failover
-        if failover is None or output.words != ("SLAVEOF", "NO", "ONE"):
+        if failover is None or output.args != ("SLAVEOF", "NO", "ONE"):
             return
-        epoch_leaders, promoted = self.leaders[failover.epoch], self.promotions[failover.epoch]
+        epoch_leaders, promoted = (
+            self.leaders_by_epoch[failover.epoch],
+            self.promoted_ports_by_epoch[failover.epoch],
+        )
         epoch_leaders.add(sentinel.port)
         promoted.add(output.instance.address.port)
-        self._check(len(epoch_leaders) == 1, f"epoch {failover.epoch} has two leaders")
-        self._check(len(promoted) == 1, f"epoch {failover.epoch} has two promotions")
+        self._check_invariant(len(epoch_leaders) == 1, f"epoch {failover.epoch} has two leaders")
+        self._check_invariant(len(promoted) == 1, f"epoch {failover.epoch} has two promotions")
 
-    def _check(self, condition: bool, problem: str) -> None:
+    def _check_invariant(self, condition: bool, problem: str) -> None:
         if not condition and problem not in self.problems:
             self.problems.append(problem)
 
@@ -68,9 +73,11 @@ def run_seed(seed: int, trace: Callable[[str], None] = lambda line: None) -> lis
     sentinels = 3 + 2 * (seed % 4 == 0)
     world = SentinelWorld(seed, sentinels=sentinels, quorum=sentinels // 2 + 1)
     checker = InvariantChecker()
-    world.watchers.append(checker.watch)
-    world.watchers.append(lambda sentinel, event: _crash_voter(world, sentinel, event))
-    world.watchers.append(lambda sentinel, event: _trace_output(world, sentinel, event, trace))
+    world.output_watchers.append(checker.check_output)
+    world.output_watchers.append(lambda sentinel, event: _maybe_crash_voter(world, sentinel, event))
+    world.output_watchers.append(
+        lambda sentinel, event: _trace_output(world, sentinel, event, trace)
+    )
     world.run_until(_WARM_UP_MS)
     while world.now < _WARM_UP_MS + _FAULT_PHASE_MS:
         trace(f"{world.now:>6} {_inject_random_fault(world)}")
@@ -105,18 +112,20 @@ def run_until_converged(world: SentinelWorld) -> bool:
 def _trace_output(
     world: SentinelWorld,
     sentinel: SentinelProcess,
-    output: Event | Send,
+    output: Event | SendCommand,
     trace: Callable[[str], None],
 ) -> None:
     """Trace a sentinel's events and the role changes that it requests."""
     if isinstance(output, Event):
         trace(f"{world.now:>6} {sentinel.port} {output.name} {output.text}")
-    elif output.words[0] == "SLAVEOF":
+    elif output.args[0] == "SLAVEOF":
         to = output.instance.address
-        trace(f"{world.now:>6} {sentinel.port} sends {' '.join(output.words)} to {to}")
+        trace(f"{world.now:>6} {sentinel.port} sends {' '.join(output.args)} to {to}")
 
 
-def _crash_voter(world: SentinelWorld, sentinel: SentinelProcess, event: Event | Send) -> None:
+def _maybe_crash_voter(
+    world: SentinelWorld, sentinel: SentinelProcess, event: Event | SendCommand
+) -> None:
     """Occasionally crash a sentinel right after it votes, and restart it immediately."""
     is_vote = isinstance(event, Event) and event.name == "+vote-for-leader"
     if is_vote and world.rng.random() < _VOTER_CRASH_PROBABILITY:
@@ -169,13 +178,13 @@ def _inject_random_fault(world: SentinelWorld) -> str:
 def _kill_server_permanently(world: SentinelWorld) -> str:
     """Kill a server permanently, possibly with the sentinels frozen. Return a description."""
     rng = world.rng
-    world.lost_server = rng.choice(world.servers)
-    world.crash(world.lost_server)
+    world.permanently_failed_server = rng.choice(world.servers)
+    world.crash(world.permanently_failed_server)
     stopped_until = world.now + rng.choice((0, rng.randrange(_FAULT_PHASE_MS)))
     for sentinel in world.sentinels:
         world.freeze(sentinel, max(sentinel.frozen_until, stopped_until))
     return (
-        f"{world.lost_server.port} is permanently lost, "
+        f"{world.permanently_failed_server.port} is permanently lost, "
         f"all sentinels are frozen until {stopped_until}"
     )
 

@@ -34,7 +34,7 @@ class SimulatedProcess(Peer):
         self.port = port
         self.is_up = True
         self.frozen_until = 0
-        world.nodes[port] = world.network.addresses[self.ip] = self
+        world.nodes[port] = world.network.peer_by_address[self.ip] = self
 
 
 class FakeServer(SimulatedProcess):
@@ -46,8 +46,8 @@ class FakeServer(SimulatedProcess):
         self.offset = 0
         self.link_down_since: int | None = 0
         self.subscribers: list[LinkId] = []
-        self.queued: dict[LinkId, list[tuple[str, ...]]] = {}
-        self.paused_until = 0
+        self.queued_multi_commands: dict[LinkId, list[tuple[str, ...]]] = {}
+        self.writes_paused_until = 0
         self.run_id = f"{world.rng.getrandbits(160):040x}"
         world.call_later(_REPLICATION_INTERVAL_MS, self._replicate)
 
@@ -62,7 +62,7 @@ class FakeServer(SimulatedProcess):
         if not self.is_responsive:
             return
         if self.primary_port is None:
-            if self.paused_until <= self.world.now:
+            if self.writes_paused_until <= self.world.now:
                 self.offset += 100
             return
         source = self.world.nodes[self.primary_port]
@@ -79,20 +79,20 @@ class FakeServer(SimulatedProcess):
         link_id, args = event.link_id, cast("tuple[str, ...]", event.message)
         name = args[0]
         if name == "MULTI":
-            self.queued[link_id] = []
+            self.queued_multi_commands[link_id] = []
             reply: Any = b"OK"
         elif name == "EXEC":
             reply = [b"OK"]
-            for queued in self.queued.pop(link_id, []):
-                self._run(link_id, queued)
-        elif link_id in self.queued:
-            self.queued[link_id].append(args)
+            for queued in self.queued_multi_commands.pop(link_id, []):
+                self._execute_command(link_id, queued)
+        elif link_id in self.queued_multi_commands:
+            self.queued_multi_commands[link_id].append(args)
             reply = b"QUEUED"
         else:
-            reply = self._run(link_id, args)
+            reply = self._execute_command(link_id, args)
         self.world.network.send(self, link_id, reply)
 
-    def _run(self, link_id: LinkId, args: tuple[str, ...]) -> Any:
+    def _execute_command(self, link_id: LinkId, args: tuple[str, ...]) -> Any:
         match args:
             case ("PING",):
                 return b"PONG"
@@ -109,7 +109,7 @@ class FakeServer(SimulatedProcess):
             case ("SLAVEOF", _, port):
                 self.primary_port, self.link_down_since = int(port), self.world.now
             case ("CLIENT", "PAUSE", duration, "WRITE"):
-                self.paused_until = self.world.now + int(duration)
+                self.writes_paused_until = self.world.now + int(duration)
             case ("CLIENT", "KILL", "TYPE", kind):
                 targets_subscribers = kind == "pubsub"
                 for other in list(self.pipes):
@@ -158,7 +158,7 @@ class SentinelProcess(SimulatedProcess):
             state, PRIMARY_NAME, Address(HOST, PRIMARY_PORT), quorum, world.now
         )
         primary.down_after, primary.failover_timeout = world.down_after, world.failover_timeout
-        self.disk: tuple[str, ...] = ()
+        self.saved_config_lines: tuple[str, ...] = ()
         self._boot(state)
 
     def _boot(self, state: SentinelState) -> None:
@@ -174,7 +174,7 @@ class SentinelProcess(SimulatedProcess):
         """Restart from the state saved on disk."""
         self.is_up = True
         state = SentinelState(my_id="", own_port=self.port)
-        lines = [line.split()[1:] for line in self.disk]
+        lines = [line.split()[1:] for line in self.saved_config_lines]
         for args in sorted(lines, key=storage.load_order_key):
             storage.apply_config_line(state, args, self.world.now)
         self._boot(state)
@@ -207,19 +207,21 @@ class SentinelProcess(SimulatedProcess):
             self._schedule_tick(self.core.next_tick_at)
         if outputs is messages.EMPTY_OUTPUTS:
             return True
-        if outputs.save is not None:
-            self.disk = outputs.save
+        if outputs.config_lines_to_save is not None:
+            self.saved_config_lines = outputs.config_lines_to_save
         for event in outputs.events:
             self.world.record_event(self, event)
-        for number in outputs.close:
+        for number in outputs.connections_to_close:
             self.world.network.close(self, number)
-        for order in outputs.connect:
+        for order in outputs.connections_to_open:
             self.world.network.connect(self, order.connection, str(order.port))
             self.pending_commands[order.connection] = []
-        for command in outputs.send:
+        for command in outputs.commands_to_send:
             self.world.record_send(self, command)
-            self.pending_commands[command.connection].append((command.question, command.instance))
-            self.world.network.send(self, command.connection, command.words)
+            self.pending_commands[command.connection].append(
+                (command.command_kind, command.instance)
+            )
+            self.world.network.send(self, command.connection, command.args)
         return True
 
     def handle_event(self, event: inputs.Input) -> None:
@@ -227,7 +229,7 @@ class SentinelProcess(SimulatedProcess):
         match event:
             case inputs.LinkEstablished():
                 self.step(messages.ConnectionOpened(event.link_id, HOST))
-            case inputs.LinkFailed() | inputs.LinkClosed() if event.link_id > 0:
+            case inputs.ConnectFailed() | inputs.LinkClosed() if event.link_id > 0:
                 self.step(messages.ConnectionClosed(event.link_id))
             case inputs.MessageReceived() if event.link_id > 0:
                 self._on_instance_message(event.link_id, event.message)
@@ -277,9 +279,11 @@ class SentinelWorld:
         self.down_after = down_after
         self.failover_timeout = failover_timeout
         self.events: list[tuple[int, SentinelProcess, messages.Event]] = []
-        self.watchers: list[Callable[[SentinelProcess, messages.Event | messages.Send], None]] = []
+        self.output_watchers: list[
+            Callable[[SentinelProcess, messages.Event | messages.SendCommand], None]
+        ] = []
         #: The server that has failed permanently, if any.
-        self.lost_server: FakeServer | None = None
+        self.permanently_failed_server: FakeServer | None = None
         ports = range(PRIMARY_PORT, PRIMARY_PORT + replicas + 1)
         self.servers = [
             FakeServer(self, port, None if port == PRIMARY_PORT else PRIMARY_PORT) for port in ports
@@ -336,12 +340,12 @@ class SentinelWorld:
     def record_event(self, sentinel: SentinelProcess, event: messages.Event) -> None:
         """Record a sentinel's event, and pass it to the watchers."""
         self.events.append((self.now, sentinel, event))
-        for watcher in self.watchers:
+        for watcher in self.output_watchers:
             watcher(sentinel, event)
 
-    def record_send(self, sentinel: SentinelProcess, command: messages.Send) -> None:
+    def record_send(self, sentinel: SentinelProcess, command: messages.SendCommand) -> None:
         """Pass a command sent by a sentinel to the watchers."""
-        for watcher in self.watchers:
+        for watcher in self.output_watchers:
             watcher(sentinel, command)
 
     def primary_ports(self) -> set[int]:
@@ -358,7 +362,9 @@ class SentinelWorld:
         if len(ports) != 1:
             return False
         (port,) = ports
-        servers = [server for server in self.servers if server is not self.lost_server]
+        servers = [
+            server for server in self.servers if server is not self.permanently_failed_server
+        ]
         return port in [server.port for server in servers] and all(
             server.primary_port == (None if server.port == port else port) and server.is_up
             for server in servers

@@ -98,7 +98,7 @@ class RequestGenerator:
 
     def __init__(self, spec: CommandSpec, rng: Random) -> None:
         self._rng = rng
-        self._arguments = parse_arguments(spec.args)
+        self._arguments = parse_arguments(spec.args_syntax)
         self._tokens = sorted(_tokens(self._arguments)) or [b"KEYS"]
         self._name = spec.full_name.upper().encode().split(b"|")
         self._default_key_type = _KEY_TYPE_BY_COMMAND_GROUP.get(spec.group, "zset")

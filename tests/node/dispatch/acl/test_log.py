@@ -16,7 +16,7 @@ def test_acl_log_merges_identical_denials_within_one_minute() -> None:
     log_key_denial(log, b"y", 2_000)
     log_key_denial(log, b"x", 61_000)
     entries = list(log.newest(10))
-    assert [(entry.subject, entry.count, entry.id) for entry in entries] == [
+    assert [(entry.denied_object, entry.count, entry.id) for entry in entries] == [
         (b"x", 2, 0),
         (b"y", 1, 1),
     ]
@@ -25,7 +25,7 @@ def test_acl_log_merges_identical_denials_within_one_minute() -> None:
     log_key_denial(log, b"x", 121_001)
     log_key_denial(log, b"x", 121_001, user=b"b")
     assert [entry.count for entry in log.newest(10)] == [1, 1, 2, 1]
-    assert log.totals[DenialReason.KEY] == 5
+    assert log.denial_counts[DenialReason.KEY] == 5
 
 
 def test_acl_log_drops_oldest_and_merges_only_with_ten_newest_entries() -> None:
@@ -35,6 +35,6 @@ def test_acl_log_drops_oldest_and_merges_only_with_ten_newest_entries() -> None:
     log_key_denial(log, b"0", 0)
     assert len(log) == 12
     log_key_denial(log, b"new", 0, maximum=3)
-    assert [entry.subject for entry in log.newest(10)] == [b"new", b"0", b"10"]
+    assert [entry.denied_object for entry in log.newest(10)] == [b"new", b"0", b"10"]
     log_key_denial(log, b"newer", 0, maximum=0)
     assert len(log) == 0

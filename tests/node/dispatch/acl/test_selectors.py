@@ -85,7 +85,7 @@ def test_acl_selector_allows_or_denies_request_according_to_rules(
 
 def test_acl_catalog_includes_subcommands_of_container_commands() -> None:
     acl_catalog = catalog()
-    assert "config|set" in acl_catalog.with_subcommands["config"]
+    assert "config|set" in acl_catalog.names_including_subcommands["config"]
     assert "config|set" in acl_catalog.categories["slow"]
     assert "config" not in acl_catalog.acl_cat_listing["admin"]
     assert acl_catalog.maybe_command("CONFIG|Set") == "config|set"

@@ -27,7 +27,7 @@ COMMANDS: Final = build_commands()
 SPECS_WITH_KEYS: Final = {
     spec.full_name: spec
     for spec in walk_specs({name.decode(): each.spec for name, each in COMMANDS.items()})
-    if any(not keys.has_flag("NOT_KEY") for keys in spec.keys)
+    if any(not keys.has_flag("NOT_KEY") for keys in spec.key_specs)
 }
 #: A command gets up to this many requests if none of the earlier ones has touched a key.
 MAX_REQUESTS_PER_COMMAND: Final = 150
@@ -123,9 +123,9 @@ def test_every_key_accessed_by_command_is_acl_checked_and_routed(
             for database in databases:
                 database.touched.clear()
             client = node.connect()
-            node.machine.receive(client.session, encode_command(args))
+            node.machine.process_input(client.session, encode_command(args))
             touched = databases[0].touched | databases[1].touched
-            changed = {key for batch in node.take_batches() for _, key in batch.touched}
+            changed = {key for batch in node.take_batches() for _, key in batch.touched_keys}
             if spec.parent == "SOURCE":
                 # The queue of unsaved changes is an internal key, in the same slot as the requested
                 # key.

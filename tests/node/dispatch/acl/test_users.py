@@ -8,7 +8,7 @@ from clustrio.node.dispatch.acl.users import User, make_default_user, merge_sele
 
 def user_with_rules(rules: str) -> User:
     tokens = merge_selector_args([token.encode() for token in rules.split()])
-    return User(b"alice", all_channels_by_default=False).changed(
+    return User(b"alice", all_channels_by_default=False).copy_with_rules(
         tokens, all_channels_by_default=False
     )
 

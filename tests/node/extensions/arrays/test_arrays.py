@@ -25,10 +25,10 @@ def test_paged_array_matches_dict_model_on_random_operations(
         present = len(expected.keys() & indexes)
         if rng.random() < 0.5:
             new = {index: b"%d" % (step * index) for index in indexes}
-            assert array.put(first, [*new.values()]) == len(new) - present
+            assert array.set_consecutive(first, [*new.values()]) == len(new) - present
             expected |= new
         else:
-            assert array.replace(first, indexes[-1]) == present
+            assert array.replace_range(first, indexes[-1]) == present
             expected = {index: text for index, text in expected.items() if index not in indexes}
         start, end = rng.randrange(160), rng.randrange(160)
         inside = [
@@ -38,7 +38,7 @@ def test_paged_array_matches_dict_model_on_random_operations(
         assert array.get(start) == expected.get(start)
         assert (array.count, array.length) == (len(expected), max(expected, default=-1) + 1)
         assert array.count / 4 <= array.page_count <= array.count
-    array.replace(0, MAX_ARRAY_LENGTH)
+    array.replace_range(0, MAX_ARRAY_LENGTH)
     assert array.estimate_bytes(0) == Array().estimate_bytes(0)
 
 
@@ -100,8 +100,8 @@ def test_array_commands_propagate_only_when_data_changes(node: MemoryNode) -> No
 @pytest.mark.parametrize("dialect", RdbDialect)
 def test_array_dump_payload_preserves_elements_and_cursor(dialect: RdbDialect) -> None:
     array = Array()
-    array.put(MAX_ARRAY_LENGTH - 2000, [b"%d" % number for number in range(2000)])
-    array.cursor = MAX_ARRAY_LENGTH
+    array.set_consecutive(MAX_ARRAY_LENGTH - 2000, [b"%d" % number for number in range(2000)])
+    array.next_insert_index = MAX_ARRAY_LENGTH
     copy = decode_value_untrusted(encode_value(array, dialect=dialect))
     assert isinstance(copy, Array)
     assert [*copy.save()] == [*array.save()]

@@ -118,9 +118,9 @@ def _call(client: RawClient, *args: object) -> Reply:
 
 
 def _are_replies_equivalent(request: list[object], our_reply: Reply, redis_reply: Reply) -> bool:
-    if our_reply == redis_reply or our_reply.kind != redis_reply.kind:
+    if our_reply == redis_reply or our_reply.type_byte != redis_reply.type_byte:
         return our_reply == redis_reply
-    if request[0] == "ARINFO" and our_reply.kind != b"-":
+    if request[0] == "ARINFO" and our_reply.type_byte != b"-":
         # The remaining values describe the memory layout, which differs.
         return (
             our_reply.items[:6] == redis_reply.items[:6]

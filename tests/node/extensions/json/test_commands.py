@@ -126,24 +126,31 @@ def nested_arrays(levels: int) -> str:
 
 
 def test_json_nesting_depth_is_limited(node: MemoryNode) -> None:
-    assert node.call("JSON.SET", "k", "$", nested_arrays(serialization.DEPTH_MAX)) == "OK"
-    outer = serialization.DOCUMENT_DEPTH_MAX - serialization.DEPTH_MAX
+    assert node.call("JSON.SET", "k", "$", nested_arrays(serialization.INPUT_DEPTH_MAX)) == "OK"
+    outer = serialization.DOCUMENT_DEPTH_MAX - serialization.INPUT_DEPTH_MAX
     inner = "$" + "[0]" * (outer - 1)
-    assert node.call("JSON.SET", "k", inner + "[0]", nested_arrays(serialization.DEPTH_MAX)) == "OK"
-    assert node.call("JSON.ARRAPPEND", "k", inner, nested_arrays(serialization.DEPTH_MAX)) == [2]
+    assert (
+        node.call("JSON.SET", "k", inner + "[0]", nested_arrays(serialization.INPUT_DEPTH_MAX))
+        == "OK"
+    )
+    assert node.call(
+        "JSON.ARRAPPEND", "k", inner, nested_arrays(serialization.INPUT_DEPTH_MAX)
+    ) == [2]
     assert node.call("RESTORE", "copy", 0, node.call("DUMP", "k")) == "OK"
     too_deep = Failure("ERR recursion limit exceeded")
     assert (
-        node.call("JSON.ARRAPPEND", "k", inner + "[0]", nested_arrays(serialization.DEPTH_MAX))
+        node.call(
+            "JSON.ARRAPPEND", "k", inner + "[0]", nested_arrays(serialization.INPUT_DEPTH_MAX)
+        )
         == too_deep
     )
     assert node.call(
-        "JSON.ARRAPPEND", "k", inner + "[0]", 1, nested_arrays(serialization.DEPTH_MAX - 1)
+        "JSON.ARRAPPEND", "k", inner + "[0]", 1, nested_arrays(serialization.INPUT_DEPTH_MAX - 1)
     ) == [3]
     # A document of the maximum depth can still be serialized and compared.
     for args in (("$", "$[0]"), ("INDENT", " ", "$"), ("$[?@ == $[0]]",)):
         assert isinstance(node.call("JSON.GET", "k", *args), bytes)
-    assert node.receive(["JSON.RESP", "k", "$"]).startswith(b"*1\r\n*2\r\n+[\r\n")
+    assert node.send_undecoded(["JSON.RESP", "k", "$"]).startswith(b"*1\r\n*2\r\n+[\r\n")
     assert node.call("JSON.GET", "k", f"$[?{'(' * 1000}@{')' * 1000}]") == too_deep
 
 
@@ -151,7 +158,7 @@ def test_json_write_to_many_matches_is_limited_by_memory_budget(
     node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(budget, "_MIN_MEMORY_LIMIT_BYTES", 0)
-    monkeypatch.setattr(budget, "_BYTES_WITHOUT_MAXMEMORY", 8000)
+    monkeypatch.setattr(budget, "_DEFAULT_MEMORY_LIMIT_BYTES", 8000)
     node.call("JSON.SET", "k", "$", '{"a":["x","x"],"b":[[],[]]}')
     large = f'"{"x" * 600}"'
     for name, path in (
@@ -167,7 +174,7 @@ def test_json_write_to_many_matches_is_limited_by_memory_budget(
 def test_memory_usage_of_large_json_stays_stable_across_overwrites(
     node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(documents, "LARGE_DOCUMENT_BYTES", 0)
+    monkeypatch.setattr(documents, "PARSE_CACHE_MIN_DOCUMENT_BYTES", 0)
     node.call("JSON.SET", "k", "$", '{"a":1}')
     before = node.call("MEMORY", "USAGE", "k")
     for number in range(100):
@@ -225,11 +232,11 @@ def test_json_commands_match_on_parsed_and_serialized_documents(
     large.call("HELLO", 3)
     for _ in range(300):
         command = random_command(rng)
-        monkeypatch.setattr(documents, "LARGE_DOCUMENT_BYTES", 1 << 30)
+        monkeypatch.setattr(documents, "PARSE_CACHE_MIN_DOCUMENT_BYTES", 1 << 30)
         reply, text = small.call(*command), small.call("JSON.GET", "k")
         for args in small.take_propagated():
             replica.call(*args)
-        monkeypatch.setattr(documents, "LARGE_DOCUMENT_BYTES", 0)
+        monkeypatch.setattr(documents, "PARSE_CACHE_MIN_DOCUMENT_BYTES", 0)
         assert large.call(*command) == reply, command
         if rng.random() < 0.3:
             assert large.call("JSON.GET", "k") == text, command
@@ -256,7 +263,9 @@ def test_interrupted_json_write_keeps_primary_and_replica_equal(
         root[0]["a"] = 2
         raise TimeoutError
 
-    node.call("JSON.SET", "k", "$", '{"a":1,"b":"%s"}' % ("x" * documents.LARGE_DOCUMENT_BYTES))
+    node.call(
+        "JSON.SET", "k", "$", '{"a":1,"b":"%s"}' % ("x" * documents.PARSE_CACHE_MIN_DOCUMENT_BYTES)
+    )
     node.call("PEXPIRE", "k", 5000)
     with monkeypatch.context() as patch:
         patch.setattr(writing, "_store_at_locations", put)

@@ -79,6 +79,7 @@ def test_json_replies_match_valkey_json_except_where_redisjson_differs(protocol:
     different = {
         each["request"]
         for each in RECORDED_REPLIES
-        if node.receive(shlex.split(each["request"])) != each[f"resp{protocol}"].encode("latin-1")
+        if node.send_undecoded(shlex.split(each["request"]))
+        != each[f"resp{protocol}"].encode("latin-1")
     }
     assert different == expected

@@ -7,7 +7,7 @@ import pytest
 
 from clustrio.node.data.keyspace import Keyspace
 from clustrio.node.data.metadata import ExtensionMetadata
-from clustrio.node.formats.rdb import KeyspaceSink, RdbMetadata, write_snapshot
+from clustrio.node.formats.rdb import KeyspaceSink, RdbMetadata, encode_snapshot_chunks
 from clustrio.node.formats.rewriting import encode_dataset_as_commands
 from clustrio.node.http.metrics import render_metrics
 
@@ -367,9 +367,9 @@ def test_index_definitions_survive_replication_rdb_and_aof_rewrite(node: MemoryN
     assert replica.call("FT.SEARCH", "store", "apple") == expected
 
     restarted = MemoryNode()
-    restarted.machine.loading.begin(0, "a file")
+    restarted.machine.loading.start_offset(0, "a file")
     read_snapshot_in_chunks(
-        b"".join(write_snapshot(keyspace, RdbMetadata())), keyspace_sink_for(restarted)
+        b"".join(encode_snapshot_chunks(keyspace, RdbMetadata())), keyspace_sink_for(restarted)
     )
     restarted.machine.loading.end()
     assert restarted.call("FT.SEARCH", "store", "apple") == expected
@@ -377,7 +377,7 @@ def test_index_definitions_survive_replication_rdb_and_aof_rewrite(node: MemoryN
     assert restarted.call("FT.SEARCH", "store", "apple")[0] == 3
 
     replayed = MemoryNode()
-    replayed.machine.receive(replayed.session, b"".join(encode_dataset_as_commands(keyspace)))
+    replayed.machine.process_input(replayed.session, b"".join(encode_dataset_as_commands(keyspace)))
     assert replayed.call("FT.SEARCH", "store", "apple") == expected
 
 
@@ -385,7 +385,7 @@ def test_aof_rewrite_preserves_aliases_of_altered_index(node: MemoryNode) -> Non
     node.call("FT.ALIASADD", "other", "shop")
     node.call("FT.ALTER", "shop", "SCHEMA", "ADD", "more", "TAG")
     restarted = MemoryNode()
-    restarted.machine.receive(
+    restarted.machine.process_input(
         restarted.session, b"".join(encode_dataset_as_commands(node.machine.keyspace))
     )
     assert restarted.call("FT.SEARCH", "other", "@more:{x}") == [0]
@@ -395,8 +395,10 @@ def test_corrupt_index_definition_fails_only_that_index() -> None:
     node = MemoryNode()
     for name, args in ((b"a", (b"SCHEMA", b"t", b"NEW")), (b"b", (b"SCHEMA", b"t", b"TEXT"))):
         command = (b"_FT.CHANGE", b"CREATE", b"1", name, *args)
-        node.machine.keyspace.database(0).metadata[b"ft.index:" + name] = ExtensionMetadata(command)
-    node.machine.loading.begin(0, "a file")
+        node.machine.keyspace.database(0).extension_metadata[b"ft.index:" + name] = (
+            ExtensionMetadata(command)
+        )
+    node.machine.loading.start_offset(0, "a file")
     node.machine.loading.end()
     assert node.call("FT.SEARCH", "a", "*") == Failure("Invalid field type for field `t`")
     assert node.call("FT.SEARCH", "b", "*") == [0]

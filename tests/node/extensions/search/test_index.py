@@ -99,7 +99,7 @@ def test_search_watches_only_key_prefixes_of_existing_indexes() -> None:
     node = node_without_effect_recording()
     effects, create = node.machine.keyspace.effects, ("SCHEMA", "t", "TEXT")
     node.call("FT.CREATE", "i", "PREFIX", 1, "a:", *create)
-    assert (effects.prefixes, effects.wants_all) == ((b"a:",), False)
+    assert (effects.watched_prefixes, effects.wants_full_effects) == ((b"a:",), False)
     node.send(
         ("MULTI",),
         ("FT.CREATE", "j", "PREFIX", 1, "b:", *create),
@@ -111,9 +111,9 @@ def test_search_watches_only_key_prefixes_of_existing_indexes() -> None:
     node.call("DEL", "other", "b:3")
     assert node.call("FT.SEARCH", "j", "word", "NOCONTENT") == [2, b"b:1", b"b:2"]
     node.call("FT.DROPINDEX", "j")
-    assert effects.prefixes == (b"a:",)
+    assert effects.watched_prefixes == (b"a:",)
     node.call("FLUSHALL")
-    assert not effects.prefixes
+    assert not effects.watched_prefixes
 
 
 def test_ft_search_finds_documents_still_queued_for_indexing() -> None:
@@ -168,7 +168,7 @@ def test_stemmer_matches_snowball() -> None:
 def test_numeric_index_range_queries_stay_correct_after_random_updates(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(columns, "_BUCKET_SIZE_MAX", 4)
+    monkeypatch.setattr(columns, "_NUMBER_BUCKET_SIZE_MAX", 4)
     numbers, random = columns.SortedNumbers(), Random(seed)
     values: dict[int, float] = {}
     choices = [-inf, *range(9), inf]
@@ -183,7 +183,9 @@ def test_numeric_index_range_queries_stay_correct_after_random_updates(
                 n for n, each in values.items() if compare(low, each) and compare(each, high)
             }
             assert (
-                numbers.between(low, high, is_low_exclusive=is_open, is_high_exclusive=is_open)
+                numbers.doc_ids_in_range(
+                    low, high, is_low_exclusive=is_open, is_high_exclusive=is_open
+                )
                 == expected
             )
 
@@ -191,7 +193,7 @@ def test_numeric_index_range_queries_stay_correct_after_random_updates(
 def test_on_demand_term_frequencies_stay_correct_after_random_updates(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(columns, "_COUNT_BATCH_SIZE", 2)
+    monkeypatch.setattr(columns, "_POSTINGS_COUNTED_PER_BATCH", 2)
     monkeypatch.setattr(columns, "pause", tuple)
     schema = parse_schema([b"SCHEMA", b"text", b"TEXT"])
     column, random = columns.TextColumn(schema.fields[0], schema), Random(seed)
@@ -205,7 +207,9 @@ def test_on_demand_term_frequencies_stay_correct_after_random_updates(
             del texts[old]
         word = random.choice("abcdefghij")
         if random.random() < 0.1:
-            next(column.count(word), None)  # Others are served in the middle of it.
+            next(
+                column.precount_term_frequencies(word), None
+            )  # Others are served in the middle of it.
         elif random.random() < 0.1:
             counts = {n: words.count(word) for n, words in texts.items() if word in words}
             assert column.term_frequencies(word) == counts

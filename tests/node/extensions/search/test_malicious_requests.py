@@ -82,7 +82,7 @@ def test_fuzzed_search_requests_cause_no_internal_errors(seed: int) -> None:
             for each in _expand_placeholder(random, placeholder)
         ]
         # MemoryNode raises an exception for any internal error.
-        reply = node.receive([*args, "PARAMS", 2, "p", *_expand_placeholder(random, "?")])
+        reply = node.send_undecoded([*args, "PARAMS", 2, "p", *_expand_placeholder(random, "?")])
         success_count += not reply.startswith(b"-")
     assert success_count > 500
 
@@ -116,7 +116,7 @@ def test_ft_aggregate_rejects_query_exceeding_memory_budget(
     words: list[str | int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(budget, "_MIN_MEMORY_LIMIT_BYTES", 0)
-    monkeypatch.setattr(budget, "_BYTES_WITHOUT_MAXMEMORY", 20_000)
+    monkeypatch.setattr(budget, "_DEFAULT_MEMORY_LIMIT_BYTES", 20_000)
     node = MemoryNode()
     node.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT", "c", "TAG")
     node.call("HSET", "key", "t", "red pie", "c", "a")

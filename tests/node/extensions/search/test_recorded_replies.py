@@ -32,7 +32,7 @@ KNOWN_DIFFERENT_REQUESTS = {
 
 
 def send_request(node: MemoryNode, request: str) -> bytes:
-    return node.receive([VECTORS.get(arg, arg) for arg in shlex.split(request)])
+    return node.send_undecoded([VECTORS.get(arg, arg) for arg in shlex.split(request)])
 
 
 def test_search_replies_match_recorded_redisearch_replies() -> None:

@@ -8,8 +8,8 @@ from contextlib import closing
 import pytest
 
 from clustrio.tools.common.wire import CallError, LocalConnection
-from clustrio.tools.local.cluster import PROCESSES, LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY
+from clustrio.tools.local.cluster import PROCESSES_MODE, LocalCluster
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 
 from ....support.waiting import GENEROUS_TIMEOUT_S, LONG_NODE_TIMEOUT_MS, wait_for
 
@@ -23,7 +23,7 @@ def test_ft_search_on_any_cluster_node_finds_documents_of_all_shards() -> None:
     options = {"enable-debug-command": "yes"}
     # The node timeout also limits how long nodes wait for each other's search replies.
     with LocalCluster(
-        2, 1, mode=PROCESSES, options=options, node_timeout_ms=LONG_NODE_TIMEOUT_MS
+        2, 1, mode=PROCESSES_MODE, options=options, node_timeout_ms=LONG_NODE_TIMEOUT_MS
     ) as cluster:
         primaries = [node for node in cluster.nodes if node.role == "primary"]
         client = cluster.client()
@@ -50,7 +50,7 @@ def test_ft_search_on_any_cluster_node_finds_documents_of_all_shards() -> None:
 
 def test_cluster_search_needs_no_acl_permission_for_internal_commands() -> None:
     with LocalCluster(
-        2, 0, mode=PROCESSES, node_timeout_ms=LONG_NODE_TIMEOUT_MS, _internal=NO_RELAY
+        2, 0, mode=PROCESSES_MODE, node_timeout_ms=LONG_NODE_TIMEOUT_MS, _internal=NO_RELAY_OPTIONS
     ) as cluster:
         node, client = cluster.nodes[0], cluster.client()
         for key in ("a", "b"):
@@ -69,7 +69,7 @@ def test_cluster_search_needs_no_acl_permission_for_internal_commands() -> None:
 
 def test_ft_search_with_dead_shard_fails_unless_partial_results_enabled() -> None:
     with LocalCluster(
-        2, 0, mode=PROCESSES, node_timeout_ms=LONG_NODE_TIMEOUT_MS, _internal=NO_RELAY
+        2, 0, mode=PROCESSES_MODE, node_timeout_ms=LONG_NODE_TIMEOUT_MS, _internal=NO_RELAY_OPTIONS
     ) as cluster:
         living = cluster.primary_of("key")
         (dead,) = (node for node in cluster.nodes if node is not living)

@@ -13,9 +13,9 @@ import pytest
 from clustrio.node.dispatch.session import Session
 from clustrio.node.extensions import budget
 from clustrio.node.extensions.work import (
-    PAUSE,
+    NO_OP_YIELD_JOB,
+    AllShardsRequest,
     DoneCallback,
-    ShardRequest,
     SuspendedCommands,
     ThreadJob,
 )
@@ -38,9 +38,9 @@ class InterleavingNode(MemoryNode):
         self.call("FT.CREATE", "i", "SCHEMA", *_SCHEMA.split())
         for key in range(_KEY_COUNT):
             self.write(key)
-        self._jobs: list[tuple[ThreadJob | ShardRequest, DoneCallback]] = []
+        self._jobs: list[tuple[ThreadJob | AllShardsRequest, DoneCallback]] = []
         self.finished_jobs: list[ThreadJob] = []
-        self.machine.parts[SuspendedCommands].connect(self)
+        self.machine.parts[SuspendedCommands].set_executor(self)
 
     def write(self, key: int) -> None:
         number = self._random.randrange(1000)
@@ -53,7 +53,9 @@ class InterleavingNode(MemoryNode):
             self.write(self._random.randrange(_KEY_COUNT))
         self.other.call("DEL", self._random.randrange(_KEY_COUNT))
 
-    def begin(self, session: Session, job: ThreadJob | ShardRequest, done: DoneCallback) -> None:
+    def start_offset(
+        self, session: Session, job: ThreadJob | AllShardsRequest, done: DoneCallback
+    ) -> None:
         """Called by the node."""
         self._jobs.append((job, done))
 
@@ -78,7 +80,7 @@ class InterleavingNode(MemoryNode):
 def node(seed: int, monkeypatch: pytest.MonkeyPatch) -> InterleavingNode:
     monkeypatch.setattr(pacing, "_FIRST_BATCH_SIZE", 5)
     monkeypatch.setattr(pacing, "_BATCH_SIZE_MAX", 5)
-    monkeypatch.setattr(pacing, "_BATCH_TARGET_NS", 10**12)
+    monkeypatch.setattr(pacing, "_BATCH_TARGET_DURATION_NS", 10**12)
     monkeypatch.setattr(vectors, "_INLINE_SCAN_BYTES_MAX", 0)
     for module in (execution, vector_queries):
         monkeypatch.setattr(module, "_SPARE", 1)
@@ -106,7 +108,7 @@ def test_slow_search_result_reflects_data_at_end_of_query(
 
 def test_knn_search_runs_in_worker_thread(node: InterleavingNode) -> None:
     node.call_and_wait("FT.SEARCH", "i", "*=>[KNN 1 @v $q]", "PARAMS", 2, "q", bytes(4))
-    assert node.finished_jobs[0] is not PAUSE
+    assert node.finished_jobs[0] is not NO_OP_YIELD_JOB
 
 
 @pytest.mark.parametrize("gone", [1, 2, 5, 20])
@@ -180,7 +182,7 @@ def test_concurrent_search_queries_share_one_memory_budget(
     node: InterleavingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(budget, "_MIN_MEMORY_LIMIT_BYTES", 0)
-    monkeypatch.setattr(budget, "_BYTES_WITHOUT_MAXMEMORY", 20_000)
+    monkeypatch.setattr(budget, "_DEFAULT_MEMORY_LIMIT_BYTES", 20_000)
     args = ("FT.AGGREGATE", "i", "*", "LOAD", 1, "t")
     clients = [node.connect() for _ in range(3)]
     for client in clients:

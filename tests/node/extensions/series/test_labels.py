@@ -35,12 +35,14 @@ def test_label_index_tracks_deleted_overwritten_and_renamed_series(
     node: MemoryNode, line: str, left: list[bytes]
 ) -> None:
     node.call(*line.split())
-    index = node.machine.keyspace.database(0).scratch[LabelIndex]
+    index = node.machine.keyspace.database(0).extension_scratch_data[LabelIndex]
     assert index.find(parse_label_filters([b"kind=heat"])) == left
 
 
 @pytest.mark.skipif(not core.IS_COMPILED, reason="there is no compiled core")
 def test_label_index_keeps_writes_to_other_keys_in_compiled_core(node: MemoryNode) -> None:
-    node.machine.gate.commands[b"SET"].function = lambda session, args: b"+Python\r\n"
+    node.machine.gate.commands_by_original_name[b"SET"].function = lambda session, args: (
+        b"+Python\r\n"
+    )
     assert node.call("SET", "other", 1) == "OK"
     assert node.call("SET", "a", 1) == "Python"

@@ -254,12 +254,12 @@ def _are_replies_equivalent(our_reply: Reply, redis_reply: Reply) -> bool:
     ours, theirs = our_reply.value, redis_reply.value
     if ours is theirs is None:
         return True  # RESP2 has two kinds.
-    if our_reply.kind != redis_reply.kind:
+    if our_reply.type_byte != redis_reply.type_byte:
         return False
     if isinstance(ours, list | tuple) and isinstance(theirs, list | tuple):
         return len(ours) == len(theirs) and all(map(_are_replies_equivalent, ours, theirs))
     if isinstance(ours, bytes) and isinstance(theirs, bytes) and ours != theirs:
-        if our_reply.kind == b"-":
+        if our_reply.type_byte == b"-":
             return ours.lower() == theirs.lower()  # Modules know their commands in upper case.
         try:
             return isclose(float(ours), float(theirs), rel_tol=1e-5, abs_tol=1e-5)
@@ -335,4 +335,4 @@ def test_vector_set_dumped_by_redis_can_be_restored(
         # Redis rejects Clustrio's payload, because it couldn't search that vector set.
         own = ours.call("DUMP", "k").value
         assert isinstance(own, bytes)
-        assert theirs.call("RESTORE", "copy", 0, own).kind == b"-"
+        assert theirs.call("RESTORE", "copy", 0, own).type_byte == b"-"

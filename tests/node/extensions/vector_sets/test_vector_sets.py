@@ -149,7 +149,7 @@ def test_only_slow_vsim_searches_yield_to_other_clients(node: MemoryNode, seed: 
     )
     assert len(node.call("VSIM", "k", "ELE", 0)) == 10
     assert node.call(*slow, "NOTHREAD") == []
-    assert node.receive(slow) == b""
+    assert node.send_undecoded(slow) == b""
     assert node.connect().call("VCARD", "k") == 300
     turns = 0
     while runner.jobs:
@@ -170,7 +170,7 @@ def test_vsim_result_is_unaffected_by_concurrent_writes(
     request = ("VSIM", "k", "ELE", 0, "COUNT", 99, "WITHATTRIBS", "FILTER", ".x > 0")
     expected, runner = node.call(*request), install_manual_job_runner(node)
     assert len(expected) == 2 * 26
-    assert node.receive(request) == b""
+    assert node.send_undecoded(request) == b""
     while runner.jobs:
         for _ in range(15):
             if random.random() < adding:

@@ -16,8 +16,8 @@ from clustrio.node.formats.rdb import (
     SnapshotReader,
     SnapshotSink,
     decode_value_untrusted,
+    encode_snapshot_chunks,
     encode_value,
-    write_snapshot,
 )
 
 from ....support.memory_node import Failure, MemoryNode
@@ -135,7 +135,7 @@ def _small_snapshot() -> bytes:
         database.set(b"key%d" % number, random_value(random))
     database.set(b"text", b"value")
     database.expire_at(b"text", 10**12)
-    return b"".join(write_snapshot(keyspace, RdbMetadata(1), functions=[b"#!lua name=x\n"]))
+    return b"".join(encode_snapshot_chunks(keyspace, RdbMetadata(1), functions=[b"#!lua name=x\n"]))
 
 
 @pytest.mark.slow
@@ -154,7 +154,7 @@ def test_snapshot_with_random_corrupt_byte_is_rejected() -> None:
 def feed_whole_snapshot(reader: SnapshotReader, data: bytes) -> None:
     reader.feed(data)
     reader.finish()
-    if reader.remainder:
+    if reader.trailing_data:
         raise CorruptSnapshotError(reader.consumed_bytes, "something follows")
 
 

@@ -18,7 +18,7 @@ from clustrio.node.formats.rdb import (
     SnapshotReader,
     SnapshotSink,
     decode_value_untrusted,
-    write_snapshot,
+    encode_snapshot_chunks,
 )
 from clustrio.node.formats.rdb.lzf import Decompressor, decompress_untrusted
 
@@ -100,14 +100,16 @@ def _node_with_long_strings(seed: int) -> MemoryNode:
 @pytest.mark.parametrize("compress", [False, True])
 def test_snapshot_with_long_strings_loads_in_chunks(seed: int, compress: bool) -> None:
     keyspace = _node_with_long_strings(seed).machine.keyspace
-    data = b"".join(write_snapshot(keyspace, RdbMetadata(), compress=compress))
+    data = b"".join(encode_snapshot_chunks(keyspace, RdbMetadata(), compress=compress))
     for chunk_bytes in (999, len(data)):
         assert data_digest(load_snapshot(data, chunk_bytes).keyspace) == data_digest(keyspace)
 
 
 def test_corrupt_snapshot_with_long_strings_is_rejected(seed: int) -> None:
     random = Random(seed)
-    data = b"".join(write_snapshot(_node_with_long_strings(seed).machine.keyspace, RdbMetadata()))
+    data = b"".join(
+        encode_snapshot_chunks(_node_with_long_strings(seed).machine.keyspace, RdbMetadata())
+    )
     for _ in range(30):
         offset = random.randrange(len(data) - 9)
         flipped = (
@@ -148,7 +150,7 @@ def test_aof_reader_reads_large_command_in_chunks(piece_bytes: int) -> None:
             found += reader.feed(data[offset : offset + piece_bytes])
         while more := reader.finish():
             found += more
-        return found, reader.offset, reader.rest_bytes
+        return found, reader.last_command_end_offset, reader.incomplete_command_bytes
 
     assert read(data) == (commands, len(data), 0)
     assert read(data[:610_000]) == (commands[:1], start, 610_000 - start)

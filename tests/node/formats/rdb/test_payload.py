@@ -82,14 +82,14 @@ def test_rdb_encodings_of_older_and_newer_redis_versions_are_decoded(
 _FIELDS = {b"a": b"1", b"b": b"2", b"c": b"3"}
 _FIELD_EXPIRY_MS = {b"a": 5000, b"b": 7000, b"c": None}
 FIELD_TTL_BODIES_BY_TYPE: dict[int, bytes] = {
-    op.HASH_EXPIRING_PRE_GA: b"\x03"
+    op.HASH_WITH_FIELD_TTLS_PRE_GA: b"\x03"
     + encode_length(5000)
     + encode_uncompressed_strings(b"a", b"1")
     + encode_length(7000)
     + encode_uncompressed_strings(b"b", b"2")
     + b"\0"
     + encode_uncompressed_strings(b"c", b"3"),
-    op.HASH_EXPIRING: pack("<q", 5000)
+    op.HASH_WITH_FIELD_TTLS: pack("<q", 5000)
     + b"\x03"
     + b"\x01"
     + encode_uncompressed_strings(b"a", b"1")
@@ -114,15 +114,15 @@ def test_hash_field_ttls_are_decoded_from_every_rdb_type(type_number: int) -> No
 
 
 @pytest.mark.parametrize(
-    ("entries", "type_number"), [(128, op.HASH_LISTPACK_EXPIRING), (0, op.HASH_EXPIRING)]
+    ("entries", "type_number"), [(128, op.HASH_LISTPACK_EXPIRING), (0, op.HASH_WITH_FIELD_TTLS)]
 )
 def test_hash_field_ttls_are_encoded_like_redis_7_4(entries: int, type_number: int) -> None:
     value = HashValue(CollectionLimits(hash_max_listpack_entries=entries))
     for field, content in _FIELDS.items():
         value.put(field, content)
     # Set the later expiry first, to check that the listpack is still sorted by expiry time.
-    value.expire_at(b"b", 7000)
-    value.expire_at(b"a", 5000)
+    value.expire_field_at(b"b", 7000)
+    value.expire_field_at(b"a", 5000)
     assert encode_value(value) == build_dump_payload(
         type_number, FIELD_TTL_BODIES_BY_TYPE[type_number], 12
     )
@@ -152,7 +152,7 @@ _VALKEY_HASH = (
 
 @pytest.mark.parametrize("entries", [128, 0])
 def test_hash_field_ttls_are_decoded_and_encoded_like_valkey_9(entries: int) -> None:
-    payload = build_dump_payload(op.VALKEY_HASH_EXPIRING, _VALKEY_HASH, 80)
+    payload = build_dump_payload(op.VALKEY_HASH_WITH_FIELD_TTLS, _VALKEY_HASH, 80)
     value = decode_value_untrusted(payload, CollectionLimits(hash_max_listpack_entries=entries))
     assert to_builtin_with_metadata(value) == (_FIELDS, _FIELD_EXPIRY_MS)
     assert encode_value(value, dialect=RdbDialect.VALKEY) == payload
@@ -162,7 +162,7 @@ def test_hash_field_ttls_are_decoded_and_encoded_like_valkey_9(entries: int) -> 
 
 @pytest.mark.parametrize(
     ("type_number", "reason"),
-    [(23, "path hash"), (op.HASH_EXPIRING, "type 24"), (op.STREAM_4, "type 26")],
+    [(23, "path hash"), (op.HASH_WITH_FIELD_TTLS, "type 24"), (op.STREAM_4, "type 26")],
 )
 def test_valkey_payload_rejects_redis_only_type_numbers(type_number: int, reason: str) -> None:
     with pytest.raises(CorruptSnapshotError, match=reason):
@@ -312,7 +312,7 @@ def test_dump_payload_with_bad_version_or_checksum_raises_footer_error(
         (op.HASH, b"\x02" + rdb_strings(b"a", b"1", b"a", b"2"), "duplicate"),
         (op.HASH_ZIPMAP, rdb_string(b"\x01\x01a\xff"), "zipmap"),
         (op.HASH_LISTPACK_EXPIRING, pack("<q", 1) + rdb_string(listpack(b"a", b"1", b"-5")), "TTL"),
-        (op.HASH_EXPIRING, pack("<q", 2**62) + b"\x01\x05" + rdb_strings(b"a", b"1"), "TTL"),
+        (op.HASH_WITH_FIELD_TTLS, pack("<q", 2**62) + b"\x01\x05" + rdb_strings(b"a", b"1"), "TTL"),
         (op.MODULE_PRE_GA, b"\x01", "module values"),
         (op.STREAM_2, b"\x01\x03abc", "ID"),
     ],

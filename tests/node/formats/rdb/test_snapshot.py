@@ -17,7 +17,7 @@ from clustrio.node.formats.rdb import (
     ReadOptions,
     SnapshotReader,
     SnapshotSink,
-    write_snapshot,
+    encode_snapshot_chunks,
 )
 from clustrio.node.formats.rdb.lengths import encode_length
 from clustrio.node.formats.rdb.values_read import LoadedValue
@@ -56,7 +56,7 @@ class RecordingSink(SnapshotSink):
     def on_function(self, code: bytes) -> None:
         self.events.append(("function", code))
 
-    def on_resize(self, database: int, keys: int, expires: int) -> None:
+    def on_database_size_hint(self, database: int, keys: int, expires: int) -> None:
         self.events.append(("resize", database, keys, expires))
 
     def on_slot_info(self, database: int, slot: int, keys: int, expires: int) -> None:
@@ -139,7 +139,7 @@ def test_snapshot_reader_keeps_bytes_after_end_as_remainder() -> None:
         reader.feed(memoryview(data)[cut:])
         assert reader.is_done
         reader.finish()
-        assert reader.remainder == data[len(SNAPSHOT_WITH_ALL_OPCODES) :]
+        assert reader.trailing_data == data[len(SNAPSHOT_WITH_ALL_OPCODES) :]
 
 
 @pytest.mark.parametrize("version", [b"0001", b"0004"])
@@ -232,7 +232,9 @@ def random_keyspace(seed: int, count: int) -> Keyspace:
 def test_random_keyspace_round_trips_through_snapshot(seed: int) -> None:
     keyspace = random_keyspace(seed, 60)
     chunks = list(
-        write_snapshot(keyspace, RdbMetadata(5), compress=bool(seed % 2), piece_bytes=1 << 12)
+        encode_snapshot_chunks(
+            keyspace, RdbMetadata(5), compress=bool(seed % 2), piece_bytes=1 << 12
+        )
     )
     sink = load_snapshot(b"".join(chunks), piece_bytes=1 + 997 * (seed % 5))
     assert data_digest(sink.keyspace) == data_digest(keyspace)
@@ -254,7 +256,7 @@ def test_write_snapshot_yields_chunks_of_about_requested_size() -> None:
     database = keyspace.database(0)
     for number in range(5000):
         database.set(b"key:%012d" % number, b"x" * 40)
-    chunks = list(write_snapshot(keyspace, RdbMetadata(), piece_bytes=10_000))
+    chunks = list(encode_snapshot_chunks(keyspace, RdbMetadata(), piece_bytes=10_000))
     assert all(9_900 < len(chunk) < 10_100 for chunk in chunks[2:-3])
 
 
@@ -263,13 +265,15 @@ def test_snapshot_preserves_aux_fields_and_function_libraries() -> None:
     metadata = RdbMetadata(
         created_s=7,
         used_memory_bytes=8,
-        version=b"7.2.5",
+        redis_version=b"7.2.5",
         replication_id=b"f" * 40,
         replication_offset=99,
         replication_database=2,
         is_aof_base=True,
     )
-    sink = load_snapshot(b"".join(write_snapshot(keyspace, metadata, functions=[b"one", b"two"])))
+    sink = load_snapshot(
+        b"".join(encode_snapshot_chunks(keyspace, metadata, functions=[b"one", b"two"]))
+    )
     assert sink.aux_fields == {
         b"redis-ver": b"7.2.5",
         b"redis-bits": b"64",
@@ -290,11 +294,13 @@ def test_rdb_version_is_10_unless_hash_field_has_ttl() -> None:
     value.put(b"field", b"x")
     database.set(b"hash", value)
     database.set(b"set", SetValue.from_members([b"a"]))
-    assert b"".join(write_snapshot(keyspace, RdbMetadata())).startswith(b"REDIS0010")
-    value.expire_at(b"field", 5000)
-    assert b"".join(write_snapshot(keyspace, RdbMetadata())).startswith(b"REDIS0012")
+    assert b"".join(encode_snapshot_chunks(keyspace, RdbMetadata())).startswith(b"REDIS0010")
+    value.expire_field_at(b"field", 5000)
+    assert b"".join(encode_snapshot_chunks(keyspace, RdbMetadata())).startswith(b"REDIS0012")
     slot = database.slot_of(b"set")
-    assert b"".join(write_snapshot(keyspace, RdbMetadata(), slots=[slot])).startswith(b"REDIS0010")
+    assert b"".join(encode_snapshot_chunks(keyspace, RdbMetadata(), slots=[slot])).startswith(
+        b"REDIS0010"
+    )
 
 
 def test_valkey_rdb_format_is_written_only_if_hash_field_has_ttl() -> None:
@@ -304,10 +310,10 @@ def test_valkey_rdb_format_is_written_only_if_hash_field_has_ttl() -> None:
     keyspace.database(0).set(b"hash", value)
 
     def written() -> bytes:
-        return b"".join(write_snapshot(keyspace, RdbMetadata(), dialect=RdbDialect.VALKEY))
+        return b"".join(encode_snapshot_chunks(keyspace, RdbMetadata(), dialect=RdbDialect.VALKEY))
 
     assert written().startswith(b"REDIS0010")
-    value.expire_at(b"field", 5000)
+    value.expire_field_at(b"field", 5000)
     assert written().startswith(b"VALKEY080")
     again = load_snapshot(written()).keyspace.database(0)
     assert to_builtin_with_metadata(again.get(b"hash")) == ({b"field": b"x"}, {b"field": 5000})
@@ -328,15 +334,17 @@ def test_write_snapshot_includes_only_requested_slots() -> None:
         database.set(b"key%d" % number, b"x")
     database.expire_at(b"key1", 5000)
     requested_slots = {database.slot_of(b"key1"), database.slot_of(b"key2")}
-    sink = load_snapshot(b"".join(write_snapshot(keyspace, RdbMetadata(), slots=requested_slots)))
+    sink = load_snapshot(
+        b"".join(encode_snapshot_chunks(keyspace, RdbMetadata(), slots=requested_slots))
+    )
     assert sink.keyspace.database(0).key_count() == len(requested_slots)
     assert sink.keyspace.database(0).expiry(b"key1") == 5000
-    assert b"\xfe" not in b"".join(write_snapshot(keyspace, RdbMetadata(), slots=[]))[9:-9]
+    assert b"\xfe" not in b"".join(encode_snapshot_chunks(keyspace, RdbMetadata(), slots=[]))[9:-9]
 
 
 def test_disabled_rdb_checksum_is_written_as_zero() -> None:
     keyspace = random_keyspace(1, 5)
-    data = b"".join(write_snapshot(keyspace, RdbMetadata(), checksum=False))
+    data = b"".join(encode_snapshot_chunks(keyspace, RdbMetadata(), checksum=False))
     assert data[-8:] == bytes(8)
     assert data_digest(load_snapshot(data).keyspace) == data_digest(keyspace)
 

@@ -33,13 +33,13 @@ from .fills import (
     measure_cpu_costs,
     measure_fill,
 )
-from .samples import SAMPLE_SETS, SampleSet, compressed_by_client, load, memorized_share
+from .samples import SAMPLE_SETS, SampleSet, compressed_by_client, dictionary_overfit_share, load
 
 _COMPRESSION_OFF, _COMPRESSION_ON = "clustrio", "clustrio, compression"
-_QUICK_SETS: Final = "^(packages|html|vectors)$"
-_LATENCY_SETS: Final = ("sessions", "packages", "html")
+_QUICK_SAMPLE_SETS_PATTERN: Final = "^(packages|html|vectors)$"
+_LATENCY_SAMPLE_SETS: Final = ("sessions", "packages", "html")
 #: This row shows how much latency the writes and the machine cause by themselves.
-_LATENCY_BASELINE: Final = "filling without compression"
+_LATENCY_BASELINE_LABEL: Final = "filling without compression"
 #: CPU time is measured on smaller servers, which fill up sooner.
 _CPU_TEST_MAXMEMORY_BYTES: Final = 40 * MB
 Table = list[Sequence[str]]
@@ -67,15 +67,15 @@ class SampleSetResult:
 
     sample_set: SampleSet
     value_bytes: int
-    memorized_share: float
-    fills: dict[str, FillResult]
+    dictionary_overfit_share: float
+    fill_results: dict[str, FillResult]
     #: The CPU time per request in microseconds, without and with compression.
-    costs: dict[str, list[float]] = Factory(dict)
-    waits: dict[str, Latency] = Factory(dict)
+    cpu_costs_us: dict[str, list[float]] = Factory(dict)
+    latencies: dict[str, Latency] = Factory(dict)
 
-    def ratio(self, name: str) -> float:
+    def relative_keys_per_mb(self, name: str) -> float:
         """Return a setup's keys per MB, relative to Clustrio without compression."""
-        return self.fills[name].keys_per_mb / self.fills[_COMPRESSION_OFF].keys_per_mb
+        return self.fill_results[name].keys_per_mb / self.fill_results[_COMPRESSION_OFF].keys_per_mb
 
 
 def _parse_args(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -139,7 +139,7 @@ def _measure_sample_set(
         else:
             print_progress(f"    {setup.name}: {fill.key_count:,} keys in {fill.memory_mb:.0f} MB")
     value_bytes = sum(map(len, values)) // len(values)
-    return SampleSetResult(sample_set, value_bytes, memorized_share(values), fills)
+    return SampleSetResult(sample_set, value_bytes, dictionary_overfit_share(values), fills)
 
 
 def _measure_cpu_costs(keys: KeySeries, scale: BenchmarkScale) -> dict[str, list[float]]:
@@ -153,7 +153,7 @@ def _measure_latencies(keys: KeySeries, scale: BenchmarkScale) -> dict[str, Late
     off, on = _setups({_COMPRESSION_OFF: CLUSTRIO})
     waits = {}
     for name, setup, measure in (
-        (_LATENCY_BASELINE, off, latency_while_filling),
+        (_LATENCY_BASELINE_LABEL, off, latency_while_filling),
         ("filling with compression", on, latency_while_filling),
         ("enabling compression", off, latency_while_enabling_compression),
     ):
@@ -169,19 +169,19 @@ def _capacity_table(results: Sequence[SampleSetResult], names: Sequence[str]) ->
     table: Table = [("keys per MB", "value bytes", "memorized", *names)]
     for result in results:
         cells = dict.fromkeys(names, "-")
-        for name, fill in result.fills.items():
-            is_compared = _COMPRESSION_OFF in result.fills and name != _COMPRESSION_OFF
-            ratio = f" ({result.ratio(name):.2f})" if is_compared else ""
+        for name, fill in result.fill_results.items():
+            is_compared = _COMPRESSION_OFF in result.fill_results and name != _COMPRESSION_OFF
+            ratio = f" ({result.relative_keys_per_mb(name):.2f})" if is_compared else ""
             cells[name] = f"{fill.keys_per_mb:,.0f}{ratio}"
-        metadata = (f"{result.value_bytes:,}", f"{result.memorized_share:.1%}")
+        metadata = (f"{result.value_bytes:,}", f"{result.dictionary_overfit_share:.1%}")
         table.append((result.sample_set.name, *metadata, *cells.values()))
     return table
 
 
 def _cpu_cost_table(results: Sequence[SampleSetResult]) -> Table:
-    table: Table = [("CPU µs: off, on", *results[0].costs)]
+    table: Table = [("CPU µs: off, on", *results[0].cpu_costs_us)]
     for result in results:
-        pairs = result.costs.values()
+        pairs = result.cpu_costs_us.values()
         cells = [f"{before:.1f}, {after:.1f} ({after / before:.2f})" for before, after in pairs]
         table.append((result.sample_set.name, *cells))
     return table
@@ -190,8 +190,8 @@ def _cpu_cost_table(results: Sequence[SampleSetResult]) -> Table:
 def _latency_table(results: Sequence[SampleSetResult]) -> Table:
     table: Table = [("GET latency", "during", "p99, ms", "longest, ms", "load average")]
     for result in results:
-        for name, waits in result.waits.items():
-            stats = (f"{each:.1f}" for each in (waits.p99_ms, waits.longest_ms, waits.load))
+        for name, waits in result.latencies.items():
+            stats = (f"{each:.1f}" for each in (waits.p99_ms, waits.longest_ms, waits.load_average))
             table.append((result.sample_set.name, name, *stats))
     return table
 
@@ -204,20 +204,27 @@ def _goal_table(results: Sequence[SampleSetResult], limit_mb: int) -> Table:
         table.append((name, f"{value:.3g}", f"{sign} {goal:g}", "met" if is_met else "missed"))
 
     if gains := [
-        each.ratio(_COMPRESSION_ON) for each in results if each.sample_set.is_compressible
+        each.relative_keys_per_mb(_COMPRESSION_ON)
+        for each in results
+        if each.sample_set.is_compressible
     ]:
         add(f"keys per MB, geometric mean of {len(gains)} sets", geometric_mean(gains), "≥", 2.2)
     for result in results:
         if not result.sample_set.is_compressible:
-            add(f"keys per MB, {result.sample_set.name}", result.ratio(_COMPRESSION_ON), "≥", 0.95)
-    fills = [result.fills[_COMPRESSION_ON] for result in results]
+            add(
+                f"keys per MB, {result.sample_set.name}",
+                result.relative_keys_per_mb(_COMPRESSION_ON),
+                "≥",
+                0.95,
+            )
+    fills = [result.fill_results[_COMPRESSION_ON] for result in results]
     verified = sum(fill.verified_count for fill in fills)
     add(f"wrong values, of {verified:,}", sum(fill.wrong_count for fill in fills), "≤", 0)
     add("highest peak, MB", max(fill.peak_mb for fill in fills), "≤", 1.15 * limit_mb + 16)
-    costs = [on / off for off, on in (each.costs["hot read"] for each in results)]
+    costs = [on / off for off, on in (each.cpu_costs_us["hot read"] for each in results)]
     add("CPU per hot read, geometric mean", geometric_mean(costs), "≤", 1.2)
-    waits = [each for result in results for each in result.waits.items()]
-    if latencies := [each.p99_ms for name, each in waits if name != _LATENCY_BASELINE]:
+    waits = [each for result in results for each in result.latencies.items()]
+    if latencies := [each.p99_ms for name, each in waits if name != _LATENCY_BASELINE_LABEL]:
         add("highest p99 latency, ms", max(latencies), "≤", 5)
     return table
 
@@ -236,7 +243,7 @@ def _tables(results: Sequence[SampleSetResult], names: Sequence[str], limit_mb: 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Return 1 if a measurement fails or a value is wrong. Missed goals don't count."""
     options = _parse_args(arguments)
-    pattern = options.only or (_QUICK_SETS if options.quick else "")
+    pattern = options.only or (_QUICK_SAMPLE_SETS_PATTERN if options.quick else "")
     sample_sets = [each for each in SAMPLE_SETS if re.search(pattern, each.name)]
     setups = [*_setups(resolve_server_commands(options.server or ("clustrio", "redis", "valkey")))]
     if not sample_sets or not setups:
@@ -255,9 +262,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
             result = _measure_sample_set(sample_set, values, setups, scale)
             if _COMPRESSION_ON in names:
                 keys = KeySeries(sample_set, values)
-                result.costs.update(_measure_cpu_costs(keys, scale))
-                if has_latency and sample_set.name in _LATENCY_SETS:
-                    result.waits.update(_measure_latencies(keys, scale))
+                result.cpu_costs_us.update(_measure_cpu_costs(keys, scale))
+                if has_latency and sample_set.name in _LATENCY_SAMPLE_SETS:
+                    result.latencies.update(_measure_latencies(keys, scale))
             results.append(result)
     except (
         *(StartError, CallError, OSError, EOFError),
@@ -270,7 +277,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     elif results:
         tables = _tables(results, names, limit_mb)
         print("\n\n".join(render_table(table, is_markdown=options.markdown) for table in tables))
-    is_wrong = any(fill.wrong_count for result in results for fill in result.fills.values())
+    is_wrong = any(fill.wrong_count for result in results for fill in result.fill_results.values())
     return int(has_failed or is_wrong)
 
 

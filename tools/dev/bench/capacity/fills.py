@@ -20,12 +20,12 @@ from ..limit.latency import latency_during
 from .samples import SampleSet
 
 #: A key ends with the number of the pass over its set, and the position of its value in the set.
-_PASS_PLACEHOLDER: Final = b"#@#"
-_PASSES_MAX: Final = 16**3
+_REPEAT_NUMBER_PLACEHOLDER: Final = b"#@#"
+_SAMPLE_SET_REPEATS_MAX: Final = 16**3
 _BATCH_BYTES: Final = 32_768
 _BATCHES_IN_FLIGHT: Final = 4
 #: A fill ends when this share of the written keys has been evicted.
-_EVICTED_SHARE: Final = 0.2
+_STOP_AT_EVICTED_SHARE: Final = 0.2
 _SAMPLED_KEYS: Final = 20_000
 _HOT_KEYS: Final = 200
 _PIPELINE_DEPTH: Final = 32
@@ -49,13 +49,15 @@ class KeySeries:
         for start in range(0, len(values), per_batch):
             parts = [b""]
             for position in range(start, min(start + per_batch, len(values))):
-                head, tail = encode(self._write_request(position)).split(_PASS_PLACEHOLDER, 1)
+                head, tail = encode(self._build_write_request(position)).split(
+                    _REPEAT_NUMBER_PLACEHOLDER, 1
+                )
                 parts[-1:] = parts[-1] + head, tail
             self._batches.append((len(parts) - 1, parts))
 
-    def _write_request(self, position: int) -> Sequence[Argument]:
+    def _build_write_request(self, position: int) -> Sequence[Argument]:
         key, value = (
-            b"%s%s%05x" % (self._prefix, _PASS_PLACEHOLDER, position),
+            b"%s%s%05x" % (self._prefix, _REPEAT_NUMBER_PLACEHOLDER, position),
             self._values[position],
         )
         if self._kind == "hash":
@@ -67,7 +69,7 @@ class KeySeries:
     def batches(self) -> Iterator[tuple[int, bytes]]:
         """Yield encoded writes of new keys, each with its number of requests."""
         for number in count():
-            if number == _PASSES_MAX:
+            if number == _SAMPLE_SET_REPEATS_MAX:
                 raise CallError("the sample set is too small for this memory limit")
             for request_count, parts in self._batches:
                 yield request_count, (b"%03x" % number).join(parts)
@@ -75,7 +77,7 @@ class KeySeries:
     def key(self, number: int) -> bytes:
         return self._prefix + b"%03x%05x" % divmod(number, len(self._values))
 
-    def is_correct(self, number: int, reply: Reply) -> bool:
+    def is_expected_reply(self, number: int, reply: Reply) -> bool:
         """Return whether the reply to `read_command` is the value that was written."""
         value = self._values[number % len(self._values)]
         if self._kind == "hash" and isinstance(reply, list):
@@ -91,9 +93,13 @@ class _Client:
 
     def __init__(self, trial: TrialServer, keys: KeySeries) -> None:
         self._trial, self._keys, self._batches = trial, keys, keys.batches()
-        self._caller = trial.enter_context(closing(LocalConnection(trial.server.port, TIMEOUT_S)))
+        self._connection = trial.enter_context(
+            closing(LocalConnection(trial.server.port, TIMEOUT_S))
+        )
         # Redis and Valkey refuse a few writes with OOM, even if they may evict any key.
-        self._error = re.compile(rb"-(.*)" if trial.command == CLUSTRIO else rb"-(ERR.*)")
+        self._error_reply_pattern = re.compile(
+            rb"-(.*)" if trial.command == CLUSTRIO else rb"-(ERR.*)"
+        )
         trial.configure("maxmemory", trial.scale.limit_bytes)
         self.written_count = 0
 
@@ -102,7 +108,7 @@ class _Client:
         pending, before = 0, self.written_count
         for _ in range(self._trial.scale.limit_bytes // 100 // _BATCH_BYTES + 1):
             request_count, batch = next(self._batches)
-            self._caller.socket.sendall(batch)
+            self._connection.socket.sendall(batch)
             self.written_count += request_count
             pending = self._skip_replies(pending + request_count, (in_flight - 1) * request_count)
         self._skip_replies(pending, 0)
@@ -116,8 +122,8 @@ class _Client:
     def _skip_replies(self, pending: int, pending_max: int) -> int:
         """Read one-line replies without parsing them. Return how many are still pending."""
         while pending > pending_max:
-            replies = self._caller.receive()
-            if error := self._error.search(replies):
+            replies = self._connection.receive()
+            if error := self._error_reply_pattern.search(replies):
                 raise CallError(error[1].decode().strip())
             pending -= replies.count(b"\n")
         return pending
@@ -140,8 +146,8 @@ class _Client:
         replies: list[Reply] = []
         for start in range(0, len(requests), depth):
             pipeline = requests[start : start + depth]
-            self._caller.send(*pipeline)
-            replies += [self._caller.read() for _ in pipeline]
+            self._connection.send(*pipeline)
+            replies += [self._connection.read() for _ in pipeline]
         return replies
 
 
@@ -164,14 +170,14 @@ class FillResult:
 def measure_fill(trial: TrialServer, keys: KeySeries) -> FillResult:
     """Write new keys until a fifth of them have been evicted, then read a random sample."""
     client = _Client(trial, keys)
-    client.fill(_EVICTED_SHARE)
+    client.fill(_STOP_AT_EVICTED_SHARE)
     # Let background work, such as defragmentation, catch up.
     time.sleep(trial.scale.seconds)
     key_count, memory_bytes = trial.key_count(), trial.bytes_above_baseline()
     numbers = client.sample_existing_keys()
     replies = zip(numbers, client.read(numbers), strict=True)
     # The server may have evicted a few more keys in the meantime.
-    verdicts = [keys.is_correct(*each) for each in replies if each[1] not in (None, [])]
+    verdicts = [keys.is_expected_reply(*each) for each in replies if each[1] not in (None, [])]
     return FillResult(
         key_count=key_count,
         memory_mb=memory_bytes / MB,
@@ -216,7 +222,7 @@ class Latency:
     p99_ms: float
     longest_ms: float
     #: The machine's load average, since a busy machine adds latency of its own.
-    load: float
+    load_average: float
 
 
 def _measure_latency(trial: TrialServer, action: Callable[[], object]) -> Latency:

@@ -20,7 +20,7 @@ from ..report import print_progress
 
 _SAMPLE_SET_BYTES: Final = 16 << 20
 #: A node trains on about this much data.
-_TRAINING_BYTES: Final = 2 << 20
+_DICTIONARY_TRAINING_BYTES: Final = 2 << 20
 #: The default level of zstd, and of the client libraries that use it.
 _CLIENT_ZSTD_LEVEL: Final = 3
 
@@ -103,7 +103,7 @@ def compressed_by_client(values: Sequence[bytes]) -> list[bytes]:
     ]
 
 
-def memorized_share(values: Sequence[bytes]) -> float:
+def dictionary_overfit_share(values: Sequence[bytes]) -> float:
     """Return how much larger values get with a dictionary that can't have seen them.
 
     A fill repeats its set, so the node's dictionary contains parts of values that are written again
@@ -111,7 +111,7 @@ def memorized_share(values: Sequence[bytes]) -> float:
     compresses both halves with both dictionaries.
     """
     halves = (values[::2], values[1::2])
-    count = _TRAINING_BYTES * len(values) // sum(map(len, values))
+    count = _DICTIONARY_TRAINING_BYTES * len(values) // sum(map(len, values))
     seen_bytes = unseen_bytes = 0
     for own, other in (halves, halves[::-1]):
         content = train(Random(1).choices(own, k=count))

@@ -29,9 +29,14 @@ from ..measure import resolve_server_commands
 from ..report import print_progress, render_table
 from .replay import Replayer
 
-_DEFAULT_COLUMNS: Final = ("redis:lru", "valkey:lru", "clustrio:lru", "clustrio:adaptive")
+_DEFAULT_SERVER_POLICY_PAIRS: Final = (
+    "redis:lru",
+    "valkey:lru",
+    "clustrio:lru",
+    "clustrio:adaptive",
+)
 #: Below this limit, the client's buffers would distort the results.
-_LIMIT_MIN_BYTES: Final = 1 << 20
+_MAXMEMORY_MIN_BYTES: Final = 1 << 20
 Row = dict[str, Any]
 
 
@@ -56,7 +61,7 @@ def _parse_args(arguments: Sequence[str] | None) -> argparse.Namespace:
         action="append",
         metavar="SERVER:POLICY",
         help="for example redis:lfu; the last two are compared "
-        f"(default: {' '.join(_DEFAULT_COLUMNS)})",
+        f"(default: {' '.join(_DEFAULT_SERVER_POLICY_PAIRS)})",
     )
     add(
         "--requests",
@@ -102,9 +107,9 @@ def _predicted_and_actual_miss_ratios(
         raise ValueError(f"{column} has no curve after {trace.name}")
     predicted = dict(own.points)
     pairs = {
-        "half": (predicted[0.5], half.now),
-        "same": (own.lru_miss_ratio, own.now),
-        "twice": (predicted[2], twice.now),
+        "half": (predicted[0.5], half.current_miss_ratio),
+        "same": (own.lru_miss_ratio, own.current_miss_ratio),
+        "twice": (predicted[2], twice.current_miss_ratio),
     }
     return {
         f"{name}, {kind}": ratio
@@ -123,7 +128,8 @@ def _measure(options: argparse.Namespace, columns: Mapping[str, Replayer]) -> It
         limits = {
             float(size): limit_bytes
             for size in options.sizes.split(",")
-            if (limit_bytes := int(float(size) / 100 * trace.footprint_bytes)) >= _LIMIT_MIN_BYTES
+            if (limit_bytes := int(float(size) / 100 * trace.footprint_bytes))
+            >= _MAXMEMORY_MIN_BYTES
         }
         bounds = miss_ratio_lower_bounds(trace, limits.values())
         for (size, limit_bytes), bound in zip(limits.items(), bounds, strict=True):
@@ -154,7 +160,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = _parse_args(arguments)
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     server_by_column = {
-        column: column.rpartition(":")[0] for column in options.column or _DEFAULT_COLUMNS
+        column: column.rpartition(":")[0]
+        for column in options.column or _DEFAULT_SERVER_POLICY_PAIRS
     }
     rows: list[Row] = []
     try:

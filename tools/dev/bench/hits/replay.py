@@ -20,7 +20,7 @@ from ....local.server_process import ServerProcess
 from ...workloads.traces import KEY_BYTES, Trace
 
 #: The clock moves in this many steps.
-_CLOCK_STEPS: Final = 1000
+_CLOCK_STEPS_PER_TRACE: Final = 1000
 #: One call per request, so that eviction can run in between. Values aren't sent over the network,
 #: because client buffers count toward `maxmemory`. Redis may reject a write if eviction sampling
 #: finds no key in a sparse table, in which case the value isn't cached.
@@ -42,18 +42,18 @@ class Replayer(ExitStack):
         source = Path(__file__).with_name("clock.c")
         subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
         file.write_bytes(bytes(8))
-        self._clock_offset = self.enter_context(
+        self._clock_offset_mmap = self.enter_context(
             mmap.mmap(self.enter_context(file.open("r+b")).fileno(), 8)
         )
         script = 'VIRTUAL_CLOCK="$0/ahead" LD_PRELOAD="$0/clock.so" exec "$@"'
-        self._command = ("sh", "-c", script, str(directory), *command)
+        self._server_command = ("sh", "-c", script, str(directory), *command)
 
     def replay(self, trace: Trace, policy: str, limit_bytes: int) -> dict[str, str]:
         """Replay a trace and return INFO stats. The limit excludes the server's baseline memory."""
-        self._clock_offset[:] = bytes(8)
+        self._clock_offset_mmap[:] = bytes(8)
         options = ("--maxmemory-policy", policy, "--latency-tracking", "no")
         with (
-            ServerProcess(self._command, options) as server,
+            ServerProcess(self._server_command, options) as server,
             closing(LocalConnection(server.port, 60)) as caller,
         ):
             empty_bytes = int(_info(caller, "memory")["used_memory"])
@@ -62,17 +62,19 @@ class Replayer(ExitStack):
             assert isinstance(digest, bytes)
             encoded = [
                 encode(["EVALSHA", digest, 1, f"{key:0{KEY_BYTES}}", size])
-                for key, size in enumerate(trace.sizes)
+                for key, size in enumerate(trace.value_sizes)
             ]
             started_s, clock_offset_s, count = time.monotonic(), 0.0, len(trace.requests)
-            for step in range(_CLOCK_STEPS):
+            for step in range(_CLOCK_STEPS_PER_TRACE):
                 clock_offset_s = max(
                     clock_offset_s,
-                    trace.seconds * step / _CLOCK_STEPS - time.monotonic() + started_s,
+                    trace.seconds * step / _CLOCK_STEPS_PER_TRACE - time.monotonic() + started_s,
                 )
-                struct.pack_into("q", self._clock_offset, 0, int(clock_offset_s * 1e9))
+                struct.pack_into("q", self._clock_offset_mmap, 0, int(clock_offset_s * 1e9))
                 keys = trace.requests[
-                    step * count // _CLOCK_STEPS : (step + 1) * count // _CLOCK_STEPS
+                    step * count // _CLOCK_STEPS_PER_TRACE : (step + 1)
+                    * count
+                    // _CLOCK_STEPS_PER_TRACE
                 ]
                 for first in range(0, len(keys), _PIPELINE_DEPTH):
                     _send_pipeline(

@@ -20,13 +20,13 @@ from attrs import asdict, evolve, frozen
 from ....common.wire import CallError
 from ....local.server_process import CLUSTRIO, StartError
 from ...workloads.memory import overruns
-from ...workloads.memory.trial import MB, BenchmarkRow, BenchmarkScale, MetricGoal, TrialServer
+from ...workloads.memory.trial import MB, BenchmarkCase, BenchmarkScale, MetricGoal, TrialServer
 from ..measure import resolve_server_commands
 from ..report import print_progress, render_table
 from . import latency, memory_usage
 from .container import run_in_cgroup
 
-ROWS: Final = (*memory_usage.ROWS, *overruns.ROWS, *latency.ROWS)
+ALL_BENCHMARKS: Final = (*memory_usage.BENCHMARKS, *overruns.BENCHMARKS, *latency.BENCHMARKS)
 _QUICK_SCALE: Final = BenchmarkScale(limit_bytes=100 * MB, keys=500_000, seconds=4.0)
 ServerCommands = Mapping[str, Sequence[str]]
 
@@ -35,7 +35,7 @@ ServerCommands = Mapping[str, Sequence[str]]
 class MetricResult:
     """One metric, with its value for each server that reports it."""
 
-    row: str
+    benchmark_name: str
     unit: str
     values: dict[str, float]
     goal: str
@@ -85,11 +85,11 @@ def _metric_result(
 ) -> MetricResult:
     others = [value for name, value in values.items() if name != judged_server]
     met = metric.is_met(values[judged_server], others) if judged_server in values else None
-    return MetricResult(row, metric.unit, values, metric.goal, met)
+    return MetricResult(row, metric.unit, values, metric.goal_text, met)
 
 
 def _measure(
-    rows: Sequence[BenchmarkRow], servers: ServerCommands, scale: BenchmarkScale
+    rows: Sequence[BenchmarkCase], servers: ServerCommands, scale: BenchmarkScale
 ) -> Iterator[MetricResult]:
     for number, row in enumerate(rows, 1):
         print_progress(f"{number}/{len(rows)} {row.name}")
@@ -108,7 +108,7 @@ def _measure(
             print_progress(
                 f"    {name}: {shown} (measured in {time.monotonic() - started_s:.0f} s)"
             )
-        for index, metric in enumerate(row.figures):
+        for index, metric in enumerate(row.metrics):
             values = {name: each[index] for name, each in found.items()}
             yield _metric_result(row.name, metric, values, [*servers][-1])
 
@@ -145,7 +145,11 @@ def _format_number(value: float) -> str:
 def _table(lines: Sequence[MetricResult], servers: ServerCommands) -> list[Sequence[str]]:
     table: list[Sequence[str]] = [("", "", *servers, "goal", "")]
     for previous, line in zip([None, *lines], lines, strict=False):
-        name = "" if previous and previous.row == line.row else line.row
+        name = (
+            ""
+            if previous and previous.benchmark_name == line.benchmark_name
+            else line.benchmark_name
+        )
         values = [
             _format_number(line.values[each]) if each in line.values else "-" for each in servers
         ]
@@ -157,9 +161,9 @@ def _table(lines: Sequence[MetricResult], servers: ServerCommands) -> list[Seque
 def main(arguments: Sequence[str] | None = None) -> int:
     """Return 1 if a measurement fails, and otherwise 0 regardless of the results."""
     options = _parse_args(arguments)
-    rows = [row for row in ROWS if re.search(options.only, row.name, re.I)]
+    rows = [row for row in ALL_BENCHMARKS if re.search(options.only, row.name, re.I)]
     if options.quick and not options.only:
-        rows = [row for row in rows if row.is_quick]
+        rows = [row for row in rows if row.is_in_quick_run]
     if options.list:
         print("\n".join(row.name for row in rows))
         return 0

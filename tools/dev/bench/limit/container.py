@@ -20,23 +20,23 @@ from ...workloads.memory import loads
 from ...workloads.memory.loads import string_load
 from ...workloads.memory.trial import MB, BenchmarkScale, TrialServer, sampling_memory, wait_until
 
-_LOADS: Final = (
+_WRITE_LOADS: Final = (
     *(
         string_load(200),
         string_load(9000),
-        loads.HASHES,
+        loads.HASH_LOAD,
         string_load(40_000),
-        loads.LISTS,
+        loads.LIST_LOAD,
         string_load(300),
     ),
     *(
         loads.LARGE_COLLECTION_LOADS[0],
         string_load(1500),
-        loads.SORTED_SETS,
-        loads.STREAMS,
+        loads.SORTED_SET_LOAD,
+        loads.STREAM_LOAD,
         string_load(300_000),
     ),
-    *(loads.SETS, *loads.LARGE_COLLECTION_LOADS[1:], *loads.GROWING_VALUE_LOADS),
+    *(loads.SET_LOAD, *loads.LARGE_COLLECTION_LOADS[1:], *loads.GROWING_VALUE_LOADS),
 )
 _CHORES: Final = ("snapshots", "rewrites", "new replicas")
 #: A replica that falls behind is dropped and starts again, perhaps forever.
@@ -92,10 +92,10 @@ def _run_chores(trial: TrialServer, chore_counts: Counter[str]) -> Generator[Non
             yield
         if chore == "new replicas":
             with TrialServer(trial.command, trial.scale) as replica:
-                replica.follow(trial)
+                replica.replicate_from(trial)
                 deadline_s = time.monotonic() + _FULL_SYNC_TIMEOUT_S
                 while (
-                    not (is_in_sync := replica.has_all_migrated_keys())
+                    not (is_in_sync := replica.has_finished_full_sync())
                     and time.monotonic() < deadline_s
                 ):
                     yield
@@ -107,7 +107,7 @@ def _run_chores(trial: TrialServer, chore_counts: Counter[str]) -> Generator[Non
             chore_counts[chore] += 1
 
 
-def _churn(
+def _write_during_chores(
     trial: TrialServer,
     deadline_s: float,
     chore_counts: Counter[str],
@@ -117,7 +117,7 @@ def _churn(
     trial.configure("auto-aof-rewrite-percentage", 0)
     trial.configure("appendonly", "yes")
     with closing(_run_chores(trial, chore_counts)) as chores:
-        for turn, load in zip(count(), cycle(_LOADS)):
+        for turn, load in zip(count(), cycle(_WRITE_LOADS)):
             # Each turn has new keys.
             with closing(trial.writer(load, turn % 90 * 1_000_000)) as writer:
                 for _ in range(100):
@@ -151,7 +151,9 @@ def run_in_cgroup(
             started_s = time.monotonic()
             with sampling_memory(lambda: _cgroup_memory_bytes(group)) as samples:
                 try:
-                    _churn(trial, started_s + seconds, chore_counts, dataset_sizes, report)
+                    _write_during_chores(
+                        trial, started_s + seconds, chore_counts, dataset_sizes, report
+                    )
                 except (OSError, StartError, CallError):
                     if not _oom_kill_count(group):
                         raise

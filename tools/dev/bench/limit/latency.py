@@ -12,23 +12,25 @@ from attrs import evolve
 from ....common.wire import LocalConnection
 from ...workloads.memory.loads import (
     MEMBER_TEMPLATE,
-    SKETCHES,
+    SKETCH_LOADS,
     TIMEOUT_S,
     LoadWriter,
     large_collection_load,
     string_load,
 )
-from ...workloads.memory.trial import BenchmarkRow, MetricGoal, TrialServer, wait_until
+from ...workloads.memory.trial import BenchmarkCase, MetricGoal, TrialServer, wait_until
 
 _LATENCY_METRICS: Final = (MetricGoal("p99, ms", at_most=5), MetricGoal("longest, ms", at_most=20))
-_INTERVAL_S: Final = 0.001
+_PROBE_INTERVAL_S: Final = 0.001
 #: A fork-based snapshot took 0.75 times as long as Valkey's. The goal allows 50% more than that.
-_SNAPSHOT_TIME_METRIC: Final = MetricGoal("s", at_most=1.13, is_relative=True)
+_SNAPSHOT_TIME_METRIC: Final = MetricGoal("s", at_most=1.13, is_relative_to_best_other=True)
 
 
-def latencies_in_stall(stall_s: float) -> list[float]:
+def latencies_of_stalled_requests(stall_s: float) -> list[float]:
     """Return the wait of each request that was due during a stall of this length."""
-    return [stall_s - due * _INTERVAL_S for due in range(int(stall_s / _INTERVAL_S) + 1)]
+    return [
+        stall_s - due * _PROBE_INTERVAL_S for due in range(int(stall_s / _PROBE_INTERVAL_S) + 1)
+    ]
 
 
 def _run_latency_probe(port: int, parent: Connection) -> None:
@@ -40,8 +42,8 @@ def _run_latency_probe(port: int, parent: Connection) -> None:
             sent_s = time.perf_counter()
             caller.call("GET", "other-key")
             took_s = time.perf_counter() - sent_s
-            waits_s += latencies_in_stall(took_s)
-            time.sleep(_INTERVAL_S - took_s % _INTERVAL_S)
+            waits_s += latencies_of_stalled_requests(took_s)
+            time.sleep(_PROBE_INTERVAL_S - took_s % _PROBE_INTERVAL_S)
     waits_s.sort()
     parent.send([1000 * waits_s[len(waits_s) * 99 // 100], 1000 * waits_s[-1]])
 
@@ -98,8 +100,8 @@ def _latency_during_bgsave(trial: TrialServer) -> list[float]:
 
 def _latency_during_full_sync(trial: TrialServer) -> list[float]:
     def copy() -> None:
-        replica.follow(trial)
-        wait_until(replica.has_all_migrated_keys)
+        replica.replicate_from(trial)
+        wait_until(replica.has_finished_full_sync)
 
     _fill(trial)
     replica = trial.start_another_server()
@@ -123,8 +125,8 @@ def _latency_during_flushall(trial: TrialServer) -> list[float]:
 def _latency_during_unlink(trial: TrialServer) -> list[float]:
     for command, element in (("HSET", f"{MEMBER_TEMPLATE} 1"), ("ZADD", f"% {MEMBER_TEMPLATE}")):
         load = large_collection_load(command, element)
-        request = " ".join([command, command, *load.request.split()[2:]])
-        trial.writer(evolve(load, request=request)).send_requests(trial.scale.keys // 50)
+        request = " ".join([command, command, *load.request_template.split()[2:]])
+        trial.writer(evolve(load, request_template=request)).send_requests(trial.scale.keys // 50)
     return _latency_during_lazy_free(trial, "UNLINK", "HSET", "ZADD")
 
 
@@ -156,7 +158,7 @@ def _latency_while_value_sizes_change(trial: TrialServer) -> list[float]:
 def _latency_while_replacing_sketches(trial: TrialServer) -> list[float]:
     """Measure latency while the C heap's free memory is being returned to the OS."""
     trial.configure("maxmemory", trial.scale.limit_bytes)
-    trial.writer(SKETCHES[0]).send_bytes(1.2 * trial.scale.limit_bytes)
+    trial.writer(SKETCH_LOADS[0]).send_bytes(1.2 * trial.scale.limit_bytes)
     return _measure_latency(trial, lambda: _fill_cache(trial, 20_000))
 
 
@@ -186,42 +188,42 @@ def _latency_during_aof_rewrites(trial: TrialServer) -> list[float]:
     return _measure_latency(trial, rewrite)
 
 
-ROWS: Final = (
-    BenchmarkRow(
+BENCHMARKS: Final = (
+    BenchmarkCase(
         "other client: keys of 100 bytes are written", _LATENCY_METRICS, _latency_during_writes
     ),
-    BenchmarkRow(
+    BenchmarkCase(
         "other client: a snapshot of these (BGSAVE)",
         (*_LATENCY_METRICS, _SNAPSHOT_TIME_METRIC),
         _latency_during_bgsave,
     ),
-    BenchmarkRow("other client: a new replica", _LATENCY_METRICS, _latency_during_full_sync),
-    BenchmarkRow("other client: FLUSHALL ASYNC", _LATENCY_METRICS, _latency_during_flushall),
-    BenchmarkRow(
+    BenchmarkCase("other client: a new replica", _LATENCY_METRICS, _latency_during_full_sync),
+    BenchmarkCase("other client: FLUSHALL ASYNC", _LATENCY_METRICS, _latency_during_flushall),
+    BenchmarkCase(
         "other client: a fifth as many keys expire at once",
-        (*_LATENCY_METRICS, MetricGoal("s", at_most=1, is_relative=True)),
+        (*_LATENCY_METRICS, MetricGoal("s", at_most=1, is_relative_to_best_other=True)),
         _latency_during_mass_expiry,
     ),
-    BenchmarkRow(
+    BenchmarkCase(
         "other client: UNLINK of two collections of that size",
         _LATENCY_METRICS,
         _latency_during_unlink,
     ),
-    BenchmarkRow(
+    BenchmarkCase(
         "other client: a full cache, the size of values changes",
         _LATENCY_METRICS,
         _latency_while_value_sizes_change,
     ),
-    BenchmarkRow(
+    BenchmarkCase(
         "other client: strings replace Bloom filters",
         _LATENCY_METRICS,
         _latency_while_replacing_sketches,
-        is_quick=False,
+        is_in_quick_run=False,
     ),
-    BenchmarkRow(
+    BenchmarkCase(
         "other client: maxmemory is halved", _LATENCY_METRICS, _latency_while_halving_maxmemory
     ),
-    BenchmarkRow(
+    BenchmarkCase(
         "other client: writes, the AOF is rewritten again and again",
         _LATENCY_METRICS,
         _latency_during_aof_rewrites,

@@ -10,7 +10,7 @@ from ...workloads.memory import loads
 from ...workloads.memory.loads import LoadWriter, WriteLoad, string_load
 from ...workloads.memory.trial import (
     MB,
-    BenchmarkRow,
+    BenchmarkCase,
     MetricGoal,
     TrialServer,
     sampling_memory,
@@ -24,10 +24,10 @@ _MAX_EXCESS_MB: Final = 20
 _EXCESS_MEMORY_METRIC: Final = MetricGoal("MB too many", at_most=_MAX_EXCESS_MB)
 _MEMORY_RETURN_TIMEOUT_S: Final = 20.0
 #: Each load writes this multiple of the limit.
-_TURNOVER: Final = 1.3
+_WRITTEN_MULTIPLE_OF_LIMIT: Final = 1.3
 _TTL_S: Final = 2
 #: Baseline by value size: the keys that fit in 100 MB when the limit counted bytes, not pages.
-_BASELINE_KEY_COUNTS: Final = {
+_BASELINE_CAPACITY_BY_VALUE_SIZE: Final = {
     16: 1_775_918,
     100: 671_194,
     500: 187_795,
@@ -39,7 +39,7 @@ _BASELINE_KEY_COUNTS: Final = {
 def _fill(trial: TrialServer, load: WriteLoad) -> LoadWriter:
     trial.configure("maxmemory", trial.scale.limit_bytes)
     writer = trial.writer(load)
-    writer.send_bytes(_TURNOVER * trial.scale.limit_bytes)
+    writer.send_bytes(_WRITTEN_MULTIPLE_OF_LIMIT * trial.scale.limit_bytes)
     return writer
 
 
@@ -49,7 +49,7 @@ def _measure_peak(action: Callable[[TrialServer], None], trial: TrialServer) -> 
     return [max(samples) / trial.scale.limit_bytes]
 
 
-def _write_in_turn(sequence: Sequence[WriteLoad], policy: str, trial: TrialServer) -> None:
+def _fill_with_each_load(sequence: Sequence[WriteLoad], policy: str, trial: TrialServer) -> None:
     trial.configure("maxmemory-policy", policy)
     for load in sequence:
         evicted = trial.info("stats")["evicted_keys"]
@@ -60,19 +60,21 @@ def _write_in_turn(sequence: Sequence[WriteLoad], policy: str, trial: TrialServe
         writer.close()
 
 
-def _save_slowly(command: str, trial: TrialServer) -> None:
+def _write_during_slow_save(command: str, trial: TrialServer) -> None:
     writer = _fill(trial, string_load(10_000))
     trial.configure("rdb-key-save-delay", int(trial.scale.seconds / 4 * 1e6 / trial.key_count()))
     trial.call(*command.split())
     writer.overwrite_until(trial.has_finished_saving)
 
 
-def _add_replica(trial: TrialServer) -> None:
+def _write_during_full_sync(trial: TrialServer) -> None:
     writer, replica = _fill(trial, string_load(1000)), trial.start_another_server()
-    replica.follow(trial)
+    replica.replicate_from(trial)
     # A replica that falls behind is dropped and starts again, perhaps forever.
     deadline_s = time.monotonic() + 2 * trial.scale.seconds
-    writer.overwrite_until(lambda: replica.has_all_migrated_keys() or time.monotonic() > deadline_s)
+    writer.overwrite_until(
+        lambda: replica.has_finished_full_sync() or time.monotonic() > deadline_s
+    )
 
 
 def _excess_memory(trial: TrialServer, needed_bytes: int) -> list[float]:
@@ -84,7 +86,7 @@ def _excess_memory(trial: TrialServer, needed_bytes: int) -> list[float]:
 
 
 def _excess_memory_after_flush(trial: TrialServer) -> list[float]:
-    for load in (string_load(200), loads.HASHES):
+    for load in (string_load(200), loads.HASH_LOAD):
         _fill(trial, load)
     trial.call("FLUSHALL", "ASYNC")
     return _excess_memory(trial, 0)
@@ -118,93 +120,109 @@ def _keys_in_full_cache(size: int, trial: TrialServer) -> list[float]:
     return [trial.key_count()]
 
 
-def _action_row(
+def _peak_memory_benchmark(
     name: str, action: Callable[[TrialServer], None], *, is_quick: bool = True
-) -> BenchmarkRow:
-    return BenchmarkRow(
+) -> BenchmarkCase:
+    return BenchmarkCase(
         f"memory: {name}", (_PEAK_METRIC,), partial(_measure_peak, action), is_quick
     )
 
 
-def _load_sequence_row(name: str, *sequence: WriteLoad, is_quick: bool = True) -> BenchmarkRow:
-    return _action_row(name, partial(_write_in_turn, sequence, "allkeys-lru"), is_quick=is_quick)
+def _load_sequence_benchmark(
+    name: str, *sequence: WriteLoad, is_quick: bool = True
+) -> BenchmarkCase:
+    return _peak_memory_benchmark(
+        name, partial(_fill_with_each_load, sequence, "allkeys-lru"), is_quick=is_quick
+    )
 
 
-def _value_sizes_row(
+def _value_sizes_benchmark(
     *sizes: int, policy: str = "allkeys-lru", is_quick: bool = True
-) -> BenchmarkRow:
+) -> BenchmarkCase:
     name = f"values of {', '.join(map(str, sizes))} bytes, {policy}"
-    action = partial(_write_in_turn, [string_load(size) for size in sizes], policy)
-    return _action_row(name, action, is_quick=is_quick)
+    action = partial(_fill_with_each_load, [string_load(size) for size in sizes], policy)
+    return _peak_memory_benchmark(name, action, is_quick=is_quick)
 
 
-def _extension_row(name: str, *sequence: WriteLoad, is_quick: bool = False) -> BenchmarkRow:
-    measure = partial(_measure_peak, partial(_write_in_turn, sequence, "allkeys-lru"))
-    return BenchmarkRow(f"extensions: {name}", (_EXTENSION_PEAK_METRIC,), measure, is_quick)
+def _extension_types_benchmark(
+    name: str, *sequence: WriteLoad, is_quick: bool = False
+) -> BenchmarkCase:
+    measure = partial(_measure_peak, partial(_fill_with_each_load, sequence, "allkeys-lru"))
+    return BenchmarkCase(f"extensions: {name}", (_EXTENSION_PEAK_METRIC,), measure, is_quick)
 
 
-ROWS: Final = (
-    _value_sizes_row(200, 1500, 9000, 300, 40_000),
-    _value_sizes_row(100, 600, 3000, 20_000, 300_000, policy="allkeys-random", is_quick=False),
-    _value_sizes_row(1_000_000, 17_000, 2000, 30, policy="allkeys-lfu", is_quick=False),
-    _load_sequence_row(
+BENCHMARKS: Final = (
+    _value_sizes_benchmark(200, 1500, 9000, 300, 40_000),
+    _value_sizes_benchmark(
+        100, 600, 3000, 20_000, 300_000, policy="allkeys-random", is_quick=False
+    ),
+    _value_sizes_benchmark(1_000_000, 17_000, 2000, 30, policy="allkeys-lfu", is_quick=False),
+    _load_sequence_benchmark(
         "strings, lists, hashes, strings",
         string_load(300),
-        loads.LISTS,
-        loads.HASHES,
+        loads.LIST_LOAD,
+        loads.HASH_LOAD,
         string_load(5000),
     ),
-    _load_sequence_row(
-        "sets, sorted sets, streams", loads.SETS, loads.SORTED_SETS, loads.STREAMS, is_quick=False
+    _load_sequence_benchmark(
+        "sets, sorted sets, streams",
+        loads.SET_LOAD,
+        loads.SORTED_SET_LOAD,
+        loads.STREAM_LOAD,
+        is_quick=False,
     ),
-    _load_sequence_row(
+    _load_sequence_benchmark(
         "large collections of each type, strings",
         *loads.LARGE_COLLECTION_LOADS,
         string_load(20_000),
     ),
-    _load_sequence_row(
+    _load_sequence_benchmark(
         "strings, lists and hashes that grow", *loads.GROWING_VALUE_LOADS, is_quick=False
     ),
-    _action_row("a slow BGSAVE, keys are overwritten", partial(_save_slowly, "BGSAVE")),
-    _action_row(
+    _peak_memory_benchmark(
+        "a slow BGSAVE, keys are overwritten", partial(_write_during_slow_save, "BGSAVE")
+    ),
+    _peak_memory_benchmark(
         "a slow rewrite of the AOF, keys are overwritten",
-        partial(_save_slowly, "CONFIG SET appendonly yes"),
+        partial(_write_during_slow_save, "CONFIG SET appendonly yes"),
         is_quick=False,
     ),
-    _action_row("a new replica, keys are overwritten", _add_replica),
-    _extension_row(
+    _peak_memory_benchmark("a new replica, keys are overwritten", _write_during_full_sync),
+    _extension_types_benchmark(
         "strings, JSON, strings",
         string_load(1000),
         loads.json_document_load(40),
         string_load(20_000),
         is_quick=True,
     ),
-    _extension_row("JSON of 3, 3000 and 40 items", *map(loads.json_document_load, (3, 3000, 40))),
-    _extension_row("a search index", loads.INDEXED_HASHES),
-    _extension_row("time series", loads.TIME_SERIES),
-    _extension_row("vector sets", loads.VECTOR_SETS),
-    _extension_row("arrays", loads.ARRAYS),
-    _extension_row("sketches of each type", *loads.SKETCHES),
-    BenchmarkRow(
+    _extension_types_benchmark(
+        "JSON of 3, 3000 and 40 items", *map(loads.json_document_load, (3, 3000, 40))
+    ),
+    _extension_types_benchmark("a search index", loads.INDEXED_HASH_LOAD),
+    _extension_types_benchmark("time series", loads.TIME_SERIES_LOAD),
+    _extension_types_benchmark("vector sets", loads.VECTOR_SET_LOAD),
+    _extension_types_benchmark("arrays", loads.ARRAY_LOAD),
+    _extension_types_benchmark("sketches of each type", *loads.SKETCH_LOADS),
+    BenchmarkCase(
         "returned: 20 s after FLUSHALL ASYNC", (_EXCESS_MEMORY_METRIC,), _excess_memory_after_flush
     ),
-    BenchmarkRow(
+    BenchmarkCase(
         "returned: 20 s after maxmemory was halved",
         (_EXCESS_MEMORY_METRIC,),
         _excess_memory_after_halving,
     ),
-    BenchmarkRow(
+    BenchmarkCase(
         "dead keys: SET with EX 2 at full speed",
         (MetricGoal("%", at_most=25),),
         _expired_key_percentage,
     ),
     *(
-        BenchmarkRow(
+        BenchmarkCase(
             f"full cache: values of {size} bytes",
             (MetricGoal("keys in 100 MB", at_least=count * (0.95 if size <= 512 else 0.85)),),
             partial(_keys_in_full_cache, size),
-            is_quick=size > 16,
+            is_in_quick_run=size > 16,
         )
-        for size, count in _BASELINE_KEY_COUNTS.items()
+        for size, count in _BASELINE_CAPACITY_BY_VALUE_SIZE.items()
     ),
 )

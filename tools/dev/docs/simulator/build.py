@@ -64,7 +64,7 @@ def xxh3_64_hexdigest(data):
 }
 #: The actions of the prerecorded runs, which play while the simulator is loading. A URL selects a
 #: scene with a fragment such as `#scene=move`. The default is the failover.
-_SCENES: Final = {
+_ACTIONS_BY_SCENE: Final = {
     "failover": [[3_000, "kill", 1, {"demo": 1}]],
     "partition": [[3_000, "isolate", 2, {"demo": 1}]],
     "move": [[3_000, "move", 1, {"to": 2, "count": 2_000}]],
@@ -77,7 +77,7 @@ _CONTENT_SECURITY_POLICY: Final = (
 )
 
 
-def build(directory: Path, pyodide: Path | None = None) -> int:
+def build_static_site(directory: Path, pyodide: Path | None = None) -> int:
     """Write the static site to `directory` and return its total size in bytes.
 
     `pyodide` is the path of the unpacked npm package. If it is None, the package is fetched.
@@ -121,7 +121,7 @@ def _page_files() -> Iterator[tuple[str, bytes]]:
 
 def _recorded_scenes_json(loaded_bytes: int) -> str:
     """Return the recorded scenes that play while the simulator loads, as JSON."""
-    scenes = {name: record_scene(actions) for name, actions in _SCENES.items()}
+    scenes = {name: record_scene(actions) for name, actions in _ACTIONS_BY_SCENE.items()}
     return json.dumps({"bytes": loaded_bytes, "scenes": scenes})
 
 
@@ -164,7 +164,7 @@ def _build_simulator_zip() -> bytes:
 def fetch_npm_package(name: str, directory: Path) -> Path:
     """Fetch an npm package, unpack it under `directory` and return its path."""
     packed = subprocess.run(
-        shell.command_line(["npm", "pack", "--silent", name]),
+        shell.resolve_command_for_popen(["npm", "pack", "--silent", name]),
         cwd=directory,
         capture_output=True,
         encoding="utf-8",

@@ -38,7 +38,7 @@ def _three_equal_primaries() -> list[Primary]:
     ]
 
 
-def _owner(primaries: list[Primary], key: bytes) -> str:
+def _key_owner_id(primaries: list[Primary], key: bytes) -> str:
     return next(each.node_id for each in primaries if key_slot(key) in each.slots)
 
 
@@ -65,7 +65,7 @@ def _redirected_request_count(*, caches_slot_map: bool) -> int:
     known = False
     count = 0
     for key in _KEYS[:_REQUEST_COUNT]:
-        if not known and _owner(primaries, key) != primaries[0].node_id:
+        if not known and _key_owner_id(primaries, key) != primaries[0].node_id:
             count += 1
             # After a MOVED redirect, a client that caches the slot map refreshes all of it.
             known = caches_slot_map
@@ -75,37 +75,41 @@ def _redirected_request_count(*, caches_slot_map: bool) -> int:
 # ---- lost writes ---------------------------------------------------------------------------------
 
 
-class _Writer:
+class _WritingClient:
     """A client that writes to one slot on one node whenever the node accepts writes."""
 
     def __init__(self, playground: Playground, number: int) -> None:
         self._playground = playground
         self.node: Process = playground.world.processes[number - 1]
         self.slot = playground.event_log.slots_of(number).minimum()
-        self.accepted: set[int] = set()
+        self.accepted_writes: set[int] = set()
 
     def write_until(self, end: int) -> None:
         """Write at regular intervals until the simulated time reaches `end`."""
         while self._playground.now < end:
             if self.node.may_write(self.slot):
-                number = len(self.accepted)
+                number = len(self.accepted_writes)
                 now = self._playground.world.queue.now
                 self.node.data.append(DataChange(now, self.slot, (number,)))
-                self.accepted.add(number)
+                self.accepted_writes.add(number)
             self._playground.run(self._playground.now + _WRITE_INTERVAL_MS)
 
     def writes_stored_on(self, number: int) -> set[int]:
         """Return the writes that node `number` has stored."""
-        return set(self._playground.world.processes[number - 1].data.slots.get(self.slot, ()))
+        return set(
+            self._playground.world.processes[number - 1].data.writes_by_slot.get(self.slot, ())
+        )
 
 
 def _writes_lost_in_crash(*, uses_wait: bool) -> int:
     """Return the number of acknowledged writes that node 4 is missing after its promotion."""
     playground = Playground()
-    writer = _Writer(playground, 1)
+    writer = _WritingClient(playground, 1)
     writer.write_until(2_050)
-    acknowledged = writer.accepted & writer.writes_stored_on(4) if uses_wait else writer.accepted
-    playground.act("kill", 1, {})
+    acknowledged = (
+        writer.accepted_writes & writer.writes_stored_on(4) if uses_wait else writer.accepted_writes
+    )
+    playground.apply_action("kill", 1, {})
     playground.run(6_000)
     return len(acknowledged - writer.writes_stored_on(4))
 
@@ -113,11 +117,13 @@ def _writes_lost_in_crash(*, uses_wait: bool) -> int:
 def _writes_lost_in_partition(*, uses_wait: bool) -> int:
     """Return the number of writes acknowledged during a partition and lost when it heals."""
     playground = Playground()
-    writer = _Writer(playground, 2)
-    playground.act("isolate", 2, {})
+    writer = _WritingClient(playground, 2)
+    playground.apply_action("isolate", 2, {})
     writer.write_until(4_000)
-    acknowledged = writer.accepted & writer.writes_stored_on(5) if uses_wait else writer.accepted
-    playground.act("heal", 2, {})
+    acknowledged = (
+        writer.accepted_writes & writer.writes_stored_on(5) if uses_wait else writer.accepted_writes
+    )
+    playground.apply_action("heal", 2, {})
     playground.run(8_000)
     return len(acknowledged - writer.writes_stored_on(2))
 
@@ -129,7 +135,7 @@ def _failover_s(fault: str) -> float:
     """Return the seconds from a primary's failure until all keys are available again."""
     playground = Playground(timeout_ms=5_000)
     playground.run(500)
-    playground.act(fault, 1, {})
+    playground.apply_action(fault, 1, {})
     while True:
         playground.run(playground.now + 100)
         for event in playground.take_events():
@@ -164,7 +170,7 @@ def _busiest_node_percentage(*, adds_node: bool, caches: bool) -> float:
             if client in clients_with_copy:
                 continue
             clients_with_copy.add(client)
-        load[_owner(primaries, key)] += 1
+        load[_key_owner_id(primaries, key)] += 1
     return 100 * max(load.values()) / 10_000
 
 
@@ -205,7 +211,9 @@ def _popular_key_hit_rate(policy: EvictionPolicy) -> float:
             return True
         # On a miss, the client queries the database and populates the cache.
         if count >= _CACHE_CAPACITY:
-            found = cache.victim(policy.order, policy.only_volatile, samples=5)
+            found = cache.pick_eviction_victim(
+                policy.eviction_order, policy.only_volatile, samples=5
+            )
             assert found is not None
             count -= cache.delete(found[1])
         cache.set(key, b"value")
@@ -230,9 +238,9 @@ class _CachedDatabaseModel:
 
     def __init__(self, *, cache_first: bool) -> None:
         self._rng = random.Random("write order")
-        self._steps: list[tuple[float, int, Callable[[], None]]] = []
-        self._stored = 0
-        self._cached: int | None = 0
+        self._scheduled_steps: list[tuple[float, int, Callable[[], None]]] = []
+        self._database_value = 0
+        self._cached_value: int | None = 0
         self.stale_reads = 0
         update = self._write_cache_first if cache_first else self._write_database_first
         for change in range(200):
@@ -241,21 +249,21 @@ class _CachedDatabaseModel:
                 update(t + self._rng.uniform(0, 10), price)
         for _ in range(10_000):
             self._schedule(self._rng.uniform(0, 200_000), self._read)
-        while self._steps:
-            self._now, _, step = heapq.heappop(self._steps)
+        while self._scheduled_steps:
+            self._now, _, step = heapq.heappop(self._scheduled_steps)
             step()
 
     def _schedule(self, t: float, step: Callable[[], None]) -> None:
-        heapq.heappush(self._steps, (t, len(self._steps), step))
+        heapq.heappush(self._scheduled_steps, (t, len(self._scheduled_steps), step))
 
     def _after_random_delay(self, t: float) -> float:
         return t + self._rng.uniform(1, 10)
 
     def _write_database(self, price: int) -> None:
-        self._stored = price
+        self._database_value = price
 
     def _write_cache(self, price: int | None) -> None:
-        self._cached = price
+        self._cached_value = price
 
     def _write_cache_first(self, t: float, price: int) -> None:
         self._schedule(t, partial(self._write_cache, price))
@@ -266,17 +274,18 @@ class _CachedDatabaseModel:
         self._schedule(self._after_random_delay(t), partial(self._write_cache, None))
 
     def _read(self) -> None:
-        if self._cached is None:
+        if self._cached_value is None:
             # On a miss, the value is read from the database now but cached slightly later.
             self._schedule(
-                self._after_random_delay(self._now), partial(self._write_cache, self._stored)
+                self._after_random_delay(self._now),
+                partial(self._write_cache, self._database_value),
             )
-        elif self._cached != self._stored:
+        elif self._cached_value != self._database_value:
             self.stale_reads += 1
 
 
 #: For each lesson, the measurements that its two buttons run.
-LESSONS: Final[Mapping[str, tuple[Callable[[], float], Callable[[], float]]]] = {
+MEASUREMENTS_BY_LESSON: Final[Mapping[str, tuple[Callable[[], float], Callable[[], float]]]] = {
     "slots": (_percent_moved_with_modulo_hashing, _percent_moved_with_slots),
     "moved": (
         lambda: _redirected_request_count(caches_slot_map=False),
@@ -292,8 +301,8 @@ LESSONS: Final[Mapping[str, tuple[Callable[[], float], Callable[[], float]]]] = 
         lambda: _writes_lost_in_partition(uses_wait=True),
     ),
     "durable": (
-        lambda: LostWritesScenario(is_durable=False).lost,
-        lambda: LostWritesScenario(is_durable=True).lost,
+        lambda: LostWritesScenario(is_durable=False).lost_write_count,
+        lambda: LostWritesScenario(is_durable=True).lost_write_count,
     ),
     "eviction": (
         lambda: _popular_key_hit_rate(EvictionPolicy.ALLKEYS_LRU),
@@ -317,7 +326,7 @@ LESSONS: Final[Mapping[str, tuple[Callable[[], float], Callable[[], float]]]] = 
 
 def measure(lesson: str, button: int) -> float:
     """Run the measurement for button 0 or 1 of a lesson and return the result."""
-    return LESSONS[lesson][button]()
+    return MEASUREMENTS_BY_LESSON[lesson][button]()
 
 
 def story_of(lesson: str, button: int) -> str:

@@ -11,7 +11,7 @@ from .....gossip.durable.turn import BecamePrimary
 from .....gossip.durable.turn import Event as Decision
 from ....laboratory.sim.durable.log import Write
 from ....laboratory.sim.durable.node import ClientReply, Node
-from ....laboratory.sim.durable.swarm import Options, draw_options
+from ....laboratory.sim.durable.swarm import Options, options_from_seed
 from ....laboratory.sim.durable.world import World
 
 _KEY = 0
@@ -25,10 +25,10 @@ _STEP_MS = 50
 Event = dict[str, int | str]
 
 
-def _options() -> Options:
+def _scenario_options() -> Options:
     return evolve(
-        draw_options(7),
-        sizes=(3,),
+        options_from_seed(7),
+        shard_sizes=(3,),
         has_witness=False,
         spares=0,
         latency_ms=10,
@@ -37,9 +37,9 @@ def _options() -> Options:
         clock_skew_ppm=0,
         syncs_always=False,
         read_leases=True,
-        chunk=1,
-        copy_share=0.0,
-        copy_ms=0,
+        entries_per_message=1,
+        full_sync_probability=0.0,
+        full_sync_ms=0,
         client_count=0,
         faults=(),
     )
@@ -53,12 +53,12 @@ class LostWritesScenario(World):
 
     def __init__(self, *, is_durable: bool) -> None:
         self.events: list[Event] = []
-        self.promised: set[int] = set()
+        self.acknowledged_writes: set[int] = set()
         #: The writes that the client read back at the end.
         self.surviving_writes: set[int] | None = None
         self._is_durable = is_durable
         self._started_at: int | None = None
-        super().__init__(_options())
+        super().__init__(_scenario_options())
         self._run_scenario()
 
     def _record_event(self, what: str, **details: int) -> None:
@@ -68,7 +68,7 @@ class LostWritesScenario(World):
     def _primary(self) -> Node | None:
         """Return the node that currently serves clients, if any."""
         primaries = (node for node in self.nodes if node.is_primary and node.member is not None)
-        return next((n for n in primaries if n.member is not None and n.member.committed), None)
+        return next((n for n in primaries if n.member is not None and n.member.commit_offset), None)
 
     def _run_scenario(self) -> None:
         while (primary := self._primary()) is None:
@@ -79,7 +79,10 @@ class LostWritesScenario(World):
         for number in range(
             1, (_BEFORE_PARTITION_MS + _PARTITION_DURATION_MS) // _WRITE_INTERVAL_MS + 1
         ):
-            if self.queue.now - self._started_at >= _BEFORE_PARTITION_MS and not self.network.cuts:
+            if (
+                self.queue.now - self._started_at >= _BEFORE_PARTITION_MS
+                and not self.network.cut_counts
+            ):
                 self._isolate(primary)
             self._record_event("sent", write=number)
             self.send_request(number, primary, _KEY, number)
@@ -89,7 +92,7 @@ class LostWritesScenario(World):
         while self.surviving_writes is None:
             self.run(_STEP_MS)
             successor = self._primary()
-            if successor is not None and _READER_CLIENT_ID not in self.open:
+            if successor is not None and _READER_CLIENT_ID not in self.pending_requests:
                 self.send_request(_READER_CLIENT_ID, successor, _KEY, None)
 
     def _isolate(self, primary: Node) -> None:
@@ -107,33 +110,33 @@ class LostWritesScenario(World):
         if isinstance(event, BecamePrimary):
             self._record_event("promoted", n=node.index)
 
-    def on_log(self, node: Node, begin: int) -> None:
+    def on_log_appended(self, node: Node, begin: int) -> None:
         """Record the writes that a node has executed."""
         super().on_log(node, begin)
         for entry in node.log[begin:]:
             if isinstance(entry, Write):
-                self._record_event("applied", n=node.index, write=entry.number)
+                self._record_event("applied", n=node.index, write=entry.appended_number)
                 if node.is_primary and not self._is_durable:
-                    self._acknowledge(entry.number)
+                    self._acknowledge(entry.appended_number)
 
-    def on_answer(self, node: Node, answer: ClientReply) -> None:
+    def on_reply(self, node: Node, answer: ClientReply) -> None:
         """Record a reply to the client."""
         request, value = answer
-        if self.open.pop(request.client, None) is None or value is None:
+        if self.pending_requests.pop(request.client, None) is None or value is None:
             return
-        if request.number is None:
+        if request.number_to_append is None:
             self.surviving_writes = set(value)
             self._record_event(
-                "read", n=node.index, lost=len(self.promised - self.surviving_writes)
+                "read", n=node.index, lost=len(self.acknowledged_writes - self.surviving_writes)
             )
         elif self._is_durable:
-            self._acknowledge(request.number)
+            self._acknowledge(request.number_to_append)
 
     def _acknowledge(self, number: int) -> None:
-        self.promised.add(number)
+        self.acknowledged_writes.add(number)
         self._record_event("ok", write=number)
 
     @property
-    def lost(self) -> int:
+    def lost_write_count(self) -> int:
         """The number of acknowledged writes that were lost."""
-        return len(self.promised - (self.surviving_writes or set()))
+        return len(self.acknowledged_writes - (self.surviving_writes or set()))

@@ -29,9 +29,9 @@ _WARM_UP_MAX_MS: Final = 30_000
 _PROBED_SLOT_COUNT: Final = 12
 _MAX_REDIRECTS: Final = 4
 _RECORDED_HEARTBEATS_MAX: Final = 20
-_MOVE_STEPS: Final = 12
+_SLOT_MOVE_BATCH_COUNT: Final = 12
 #: Each batch takes two steps: one to reserve an epoch, and one to hand over the slots.
-_MOVE_STEP_MS: Final = 45
+_SLOT_MOVE_STEP_MS: Final = 45
 _SLOW_NODE_DELAY_MS: Final = 200
 _PROBE_RESULT_BY_FAULT: Final = {"kill": "no connection", "pause": "no reply"}
 
@@ -70,10 +70,10 @@ class RecordingNetwork(World):
         self.heartbeats: list[tuple[int, int]] = []
         super().__init__(options)
 
-    def inspect(self, process: Process, outputs: Outputs) -> None:
+    def on_outputs(self, process: Process, outputs: Outputs) -> None:
         """Record the sender and the receiver."""
         super().inspect(process, outputs)
-        for packet in outputs.send:
+        for packet in outputs.packets_to_send:
             pipe = process.pipes.get(packet.link_id)
             if pipe is not None and len(self.heartbeats) < _RECORDED_HEARTBEATS_MAX:
                 self.heartbeats.append((process.index + 1, pipe.target.index + 1))
@@ -92,15 +92,15 @@ class Playground:
         self._run_until_stable()
         #: Time zero for events: the point at which the cluster became stable.
         self._stable_at = self.world.queue.now
-        self._processed_record_count = len(self.world.record)
-        self.event_log = EventLog(map(self._member, self.world.processes), timeout_ms)
-        self._presumed_owners: dict[int, int] = {}
+        self._processed_record_count = len(self.world.event_trace)
+        self.event_log = EventLog(map(self._to_event_log_node, self.world.processes), timeout_ms)
+        self._client_slot_map: dict[int, int] = {}
         self._next_probe_at = _STEP_MS
         #: The total number of events.
-        self.count = 0
+        self.event_count = 0
         self._events: list[Event] = []
-        self._faults: dict[int, str] = {}
-        self._add_events([self.event_log.hello_event(0)])
+        self._fault_by_node: dict[int, str] = {}
+        self._add_events([self.event_log.full_state_event(0)])
 
     def _run_until_stable(self) -> None:
         world = self.world
@@ -111,11 +111,11 @@ class Playground:
             if has_data and all(p.is_up and p.core.state.is_ok for p in processes):
                 break
         # Wait for the promises and delays from startup to expire.
-        world.run(2 * world.options.patience_ms)
+        world.run(2 * world.options.election_timeout_ms)
 
-    def _member(self, process: Process) -> NewNode:
+    def _to_event_log_node(self, process: Process) -> NewNode:
         myself = process.myself
-        primary = self.world.by_id.get(myself.replica_of or "")
+        primary = self.world.processes_by_id.get(myself.replica_of or "")
         return NewNode(
             process.node_id,
             f"{process.ip}:6379",
@@ -151,11 +151,11 @@ class Playground:
 
     def _add_events(self, events: list[Event]) -> None:
         for event in events:
-            self.count += 1
-            self._events.append({"seq": self.count, **event})
+            self.event_count += 1
+            self._events.append({"seq": self.event_count, **event})
 
     def _process_reports(self) -> None:
-        record = self.world.record
+        record = self.world.event_trace
         for when, index, event in record[self._processed_record_count :]:
             if isinstance(event, REPORTED_EVENT_TYPES):
                 report = make_report(
@@ -199,62 +199,66 @@ class Playground:
     def _simulate_request(self, slot: int) -> str:
         """Simulate a request for `slot`, following redirects, and return the outcome."""
         processes = self.world.processes
-        index = self._presumed_owners.get(slot, 0)
+        index = self._client_slot_map.get(slot, 0)
         if not processes[index].is_responsive:
-            result = _PROBE_RESULT_BY_FAULT.get(self._faults.get(index + 1, ""), "no connection")
-            self._presumed_owners[slot] = (index + 1) % len(processes)
+            result = _PROBE_RESULT_BY_FAULT.get(
+                self._fault_by_node.get(index + 1, ""), "no connection"
+            )
+            self._client_slot_map[slot] = (index + 1) % len(processes)
             return result
         for turn in range(_MAX_REDIRECTS):
             process = processes[index]
             if not process.is_responsive:
-                return _PROBE_RESULT_BY_FAULT.get(self._faults.get(index + 1, ""), "no connection")
+                return _PROBE_RESULT_BY_FAULT.get(
+                    self._fault_by_node.get(index + 1, ""), "no connection"
+                )
             if not process.core.state.is_ok:
-                self._presumed_owners[slot] = (index + 1) % len(processes)
+                self._client_slot_map[slot] = (index + 1) % len(processes)
                 return "CLUSTERDOWN"
             if process.may_write(slot):
-                self._presumed_owners[slot] = index
+                self._client_slot_map[slot] = index
                 return "MOVED" if turn else "OK"
             owner = process.core.state.owner_of(slot)
             if owner is None or owner.node_id == process.node_id:
                 return "CLUSTERDOWN"
-            index = self.world.by_id[owner.node_id].index
+            index = self.world.processes_by_id[owner.node_id].index
         return "MOVED"
 
     # --- user actions -----------------------------------------------------------------------------
 
-    def act(self, verb: str, number: int, more: Mapping[str, int]) -> str:
+    def apply_action(self, kind: str, number: int, more: Mapping[str, int]) -> str:
         """Apply an action to a node. Return an error message, or an empty string on success."""
         if not 1 <= number <= len(self.world.processes):
             return f"there is no node {number}"
-        fault = self._faults.get(number)
-        if verb == "heal":
+        fault = self._fault_by_node.get(number)
+        if kind == "heal":
             return self._heal(number, fault) if fault else f"nothing is wrong with node {number}"
-        if verb == "move":
+        if kind == "move":
             return self._move_slots(number, more["to"], more["count"])
-        if verb == "failover":
+        if kind == "failover":
             return self._fail_over(number)
-        if verb not in _FAULT_INJECTORS:
-            return f"unknown action {verb}"
+        if kind not in _FAULT_INJECTORS:
+            return f"unknown action {kind}"
         if fault:
             return f"node {number} is broken already"
-        details = {"ms": _SLOW_NODE_DELAY_MS} if verb == "slow" else {}
+        details = {"ms": _SLOW_NODE_DELAY_MS} if kind == "slow" else {}
         by = "demo" if more.get("demo") else "you"
-        self._add_events(self.event_log.record_fault(self.now, number, verb, by, details))
-        self._faults[number] = verb
-        _FAULT_INJECTORS[verb](self, self.world.processes[number - 1])
+        self._add_events(self.event_log.record_fault(self.now, number, kind, by, details))
+        self._fault_by_node[number] = kind
+        _FAULT_INJECTORS[kind](self, self.world.processes[number - 1])
         return ""
 
     def _heal(self, number: int, fault: str) -> str:
         process, world = self.world.processes[number - 1], self.world
         self._add_events(self.event_log.record_repair(self.now, number))
-        del self._faults[number]
+        del self._fault_by_node[number]
         match fault:
             case "kill":
                 world.start_if_down(process)
             case "pause":
                 world.resume(process)
             case "isolate":
-                for other in self._others(process):
+                for other in self._other_node_indexes(process):
                     world.network.heal(process.index, other)
                     world.network.heal(other, process.index)
                 world.network.flush_stalled()
@@ -262,11 +266,11 @@ class Playground:
                 world.network.extra_delay_ms.pop(process.index, None)
         return ""
 
-    def _others(self, process: Process) -> list[int]:
+    def _other_node_indexes(self, process: Process) -> list[int]:
         return [other.index for other in self.world.processes if other is not process]
 
     def _isolate(self, process: Process) -> None:
-        for other in self._others(process):
+        for other in self._other_node_indexes(process):
             self.world.network.cut(process.index, other)
             self.world.network.cut(other, process.index)
 
@@ -287,8 +291,8 @@ class Playground:
             number = replicas[0]
         self._add_events(self.event_log.record_manual_failover(self.now, number))
         primary = self.event_log.primary_of(number)
-        is_forced = primary in self._faults
-        answer = self.world.processes[number - 1].command(commands.Failover(force=is_forced))
+        is_forced = primary in self._fault_by_node
+        answer = self.world.processes[number - 1].run_command(commands.Failover(force=is_forced))
         return "" if isinstance(answer, commands.Done) else str(answer)
 
     # --- moving slots -----------------------------------------------------------------------
@@ -303,7 +307,7 @@ class Playground:
         self._add_events(
             self.event_log.record_migration_start(self.now, source, target, len(slots))
         )
-        size = -(-len(slots) // _MOVE_STEPS)
+        size = -(-len(slots) // _SLOT_MOVE_BATCH_COUNT)
         self._move_next_batch((source, target, size, 0), tuple(slots))
         return ""
 
@@ -329,14 +333,14 @@ class Playground:
                 slots = rest
             self._run_cluster_command(source, commands.FreezeEpoch(None))
         if slots and source.is_responsive and target.is_responsive:
-            when = self.world.queue.now + _MOVE_STEP_MS
+            when = self.world.queue.now + _SLOT_MOVE_STEP_MS
             self.world.queue.push(when, self._move_next_batch, (*job[:3], epoch), slots)
 
     def _run_cluster_command(self, process: Process, request: commands.Request) -> int | None:
         """Run a CLUSTER command and return its integer reply (or 0), or None if it failed."""
         if not process.is_responsive:
             return None
-        answer = process.command(request)
+        answer = process.run_command(request)
         if not isinstance(answer, commands.Done):
             return None
         return answer.value if isinstance(answer.value, int) else 0

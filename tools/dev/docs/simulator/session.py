@@ -64,7 +64,7 @@ class Replay:
             )
             self._playground.run(stop)
             if due and due[0].t <= stop:
-                self._playground.act(due[0].verb, due[0].node, due[0].more)
+                self._playground.apply_action(due[0].verb, due[0].node, due[0].more)
                 self._applied_action_count += 1
                 continue
             if self._takes_snapshots and stop >= self._snapshots[-1][1].now + _SNAPSHOT_INTERVAL_MS:
@@ -92,9 +92,9 @@ class Replay:
             self._playground = copy.deepcopy(playground)
         self._run(t)
         self._playground.take_events()
-        after = self._playground.count
+        after = self._playground.event_count
         action = Action(t, verb, node, json.loads(more))
-        problem = self._playground.act(action.verb, action.node, action.more)
+        problem = self._playground.apply_action(action.verb, action.node, action.more)
         del self._actions[self._applied_action_count :]
         if not problem:
             self._actions.append(action)

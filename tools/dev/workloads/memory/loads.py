@@ -27,13 +27,13 @@ TIMEOUT_S: Final = 300.0
 class WriteLoad:
     """A space-separated request template, where `{}` is the position in the batch."""
 
-    request: str
+    request_template: str
     #: The memory used per request. If 0, the length of the request is used as an estimate.
-    size_bytes: int = 0
+    memory_per_request_bytes: int = 0
     #: How many batches go to the same keys.
     batches_per_key: int = 1
     #: A command that is sent once, before all others.
-    prepare: str = ""
+    setup_command: str = ""
 
 
 def incompressible_value(size: int) -> str:
@@ -79,12 +79,12 @@ def large_collection_load(
 
 
 MEMBER_TEMPLATE: Final = f"{_BATCH_PLACEHOLDER}:{{}}:%:{incompressible_value(30)}"
-LISTS: Final = small_collection_load("RPUSH", incompressible_value(60), 20)
-HASHES: Final = small_collection_load("HSET", f"field% {incompressible_value(40)}", 10)
-SETS: Final = small_collection_load("SADD", f"%{incompressible_value(30)}", 30)
-SORTED_SETS: Final = small_collection_load("ZADD", f"% %{incompressible_value(30)}", 50)
-STREAMS: Final = growing_value_load("XADD", f"* field {incompressible_value(500)}", 5)
-FIELD_TTLS: Final = WriteLoad(
+LIST_LOAD: Final = small_collection_load("RPUSH", incompressible_value(60), 20)
+HASH_LOAD: Final = small_collection_load("HSET", f"field% {incompressible_value(40)}", 10)
+SET_LOAD: Final = small_collection_load("SADD", f"%{incompressible_value(30)}", 30)
+SORTED_SET_LOAD: Final = small_collection_load("ZADD", f"% %{incompressible_value(30)}", 50)
+STREAM_LOAD: Final = growing_value_load("XADD", f"* field {incompressible_value(500)}", 5)
+FIELD_TTL_LOAD: Final = WriteLoad(
     f"HSETEX session:{_KEY_GROUP_PLACEHOLDER}:{{}} EX 9999 FIELDS 1 token {_BATCH_PLACEHOLDER}", 300
 )
 LARGE_COLLECTION_LOADS: Final = (
@@ -114,23 +114,23 @@ def json_document_load(items: int) -> WriteLoad:
     )
 
 
-INDEXED_HASHES: Final = WriteLoad(
+INDEXED_HASH_LOAD: Final = WriteLoad(
     f"HSET doc:{_KEY_GROUP_PLACEHOLDER}:{{}} body "
     f"{_repeat_element(f'w%x{_BATCH_PLACEHOLDER},v%x{{}},', 5).replace(' ', '')} tag "
     f"t{_BATCH_PLACEHOLDER} price {_BATCH_PLACEHOLDER}.{{}} rest {incompressible_value(1500)}",
-    size_bytes=3000,
-    prepare="FT.CREATE index PREFIX 1 doc: SCHEMA body TEXT tag TAG price NUMERIC",
+    memory_per_request_bytes=3000,
+    setup_command="FT.CREATE index PREFIX 1 doc: SCHEMA body TEXT tag TAG price NUMERIC",
 )
-TIME_SERIES: Final = growing_value_load(
+TIME_SERIES_LOAD: Final = growing_value_load(
     "TS.ADD", f"1{_BATCH_PLACEHOLDER} {{}}.5 LABELS sensor {_KEY_GROUP_PLACEHOLDER}:{{}}", 2, 700
 )
-VECTOR_SETS: Final = growing_value_load(
+VECTOR_SET_LOAD: Final = growing_value_load(
     "VADD", f"FP32 {'abc?' * 768} {_BATCH_PLACEHOLDER} NOQUANT", 8
 )
-ARRAYS: Final = small_collection_load(
+ARRAY_LOAD: Final = small_collection_load(
     "ARINSERT", f"%{incompressible_value(30)}", 50, size_bytes=4000
 )
-SKETCHES: Final = (
+SKETCH_LOADS: Final = (
     WriteLoad(f"BF.INSERT bloom:{_KEY_GROUP_PLACEHOLDER}:{{}} CAPACITY 5000 ITEMS a b", 7000),
     WriteLoad(f"CF.INSERT cuckoo:{_KEY_GROUP_PLACEHOLDER}:{{}} CAPACITY 16000 ITEMS a b", 16_000),
     WriteLoad(f"CMS.INITBYDIM cms:{_KEY_GROUP_PLACEHOLDER}:{{}} 2000 5", 40_000),
@@ -146,38 +146,49 @@ class LoadWriter:
         self, port: int, load: WriteLoad, first_batch: int = 0, *, allows_oom: bool
     ) -> None:
         self._load = load
-        self._error = re.compile(rb"\n-(?!OOM)(.*)\r" if allows_oom else rb"\n-(.*)\r")
-        request_bytes = len(encode(load.request.split()))
-        self._requests = max(1, min(_BATCH_REQUESTS, _BATCH_BYTES // request_bytes))
-        self._round_bytes = _CONNECTIONS * self._requests * (load.size_bytes or request_bytes)
-        requests = [load.request.replace("{}", f"{n:02}").split() for n in range(self._requests)]
+        self._error_reply_pattern = re.compile(
+            rb"\n-(?!OOM)(.*)\r" if allows_oom else rb"\n-(.*)\r"
+        )
+        request_bytes = len(encode(load.request_template.split()))
+        self._requests_per_batch = max(1, min(_BATCH_REQUESTS, _BATCH_BYTES // request_bytes))
+        self._round_bytes = (
+            _CONNECTIONS
+            * self._requests_per_batch
+            * (load.memory_per_request_bytes or request_bytes)
+        )
+        requests = [
+            load.request_template.replace("{}", f"{n:02}").split()
+            for n in range(self._requests_per_batch)
+        ]
         self._batch = encode(*requests, ["PING"])
-        self._wires = [RespConnection(connect(HOST, port, TIMEOUT_S)) for _ in range(_CONNECTIONS)]
-        self.next_batch = first_batch
+        self._connections = [
+            RespConnection(connect(HOST, port, TIMEOUT_S)) for _ in range(_CONNECTIONS)
+        ]
+        self.next_batch_number = first_batch
         self.request_count = 0
-        if load.prepare:
-            self._wires[0].send(load.prepare.split(), ["PING"])
-            self._read_replies(self._wires[0])
+        if load.setup_command:
+            self._connections[0].send(load.setup_command.split(), ["PING"])
+            self._read_replies(self._connections[0])
 
     def close(self) -> None:
-        for wire in self._wires:
+        for wire in self._connections:
             wire.close()
 
     def send_round(self) -> None:
         """Send a batch on each connection, and wait for the replies."""
-        for index, wire in enumerate(self._wires):
+        for index, wire in enumerate(self._connections):
             # Each connection has its own keys, so that the requests for a key stay in order.
-            turn = self.next_batch // _CONNECTIONS // self._load.batches_per_key
+            turn = self.next_batch_number // _CONNECTIONS // self._load.batches_per_key
             batch = self._batch.replace(
                 _KEY_GROUP_PLACEHOLDER.encode(), b"%08d" % (turn * _CONNECTIONS + index)
             )
             wire.socket.sendall(
-                batch.replace(_BATCH_PLACEHOLDER.encode(), b"%08d" % self.next_batch)
+                batch.replace(_BATCH_PLACEHOLDER.encode(), b"%08d" % self.next_batch_number)
             )
-            self.next_batch += 1
-        for wire in self._wires:
+            self.next_batch_number += 1
+        for wire in self._connections:
             self._read_replies(wire)
-        self.request_count += _CONNECTIONS * self._requests
+        self.request_count += _CONNECTIONS * self._requests_per_batch
 
     def send_bytes(self, size_bytes: float) -> None:
         """Write about this much data."""
@@ -186,21 +197,21 @@ class LoadWriter:
 
     def send_requests(self, count: int) -> None:
         """Send at least this many requests."""
-        for _ in range(-(-count // (_CONNECTIONS * self._requests))):
+        for _ in range(-(-count // (_CONNECTIONS * self._requests_per_batch))):
             self.send_round()
 
     def overwrite_until(self, is_done: Callable[[], bool]) -> None:
         """Write the same keys again and again."""
-        end = self.next_batch
+        end = self.next_batch_number
         while not is_done():
             for _ in range(20):
-                self.next_batch %= end
+                self.next_batch_number %= end
                 self.send_round()
-        self.next_batch = end
+        self.next_batch_number = end
 
     def _read_replies(self, wire: RespConnection) -> None:
         replies = b"\n"
         while not replies.endswith(_END_OF_BATCH_REPLY):
             replies += wire.receive()
-        if error := self._error.search(replies):
+        if error := self._error_reply_pattern.search(replies):
             raise CallError(error[1].decode())

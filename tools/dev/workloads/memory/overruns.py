@@ -13,10 +13,10 @@ from typing import Final
 from ....common.wire import CallError, RespConnection, connect, encode
 from ....local.server_process import CLUSTRIO
 from ....local.shape import HOST
-from .loads import FIELD_TTLS, TIMEOUT_S, string_load
+from .loads import FIELD_TTL_LOAD, TIMEOUT_S, string_load
 from .trial import (
     MB,
-    BenchmarkRow,
+    BenchmarkCase,
     MetricGoal,
     TrialServer,
     peak_memory_bytes,
@@ -24,7 +24,7 @@ from .trial import (
     wait_until,
 )
 
-_SHARE_OF_BOUND: Final = MetricGoal("x the bound", at_most=1)
+_SHARE_OF_MAX_GROWTH_METRIC: Final = MetricGoal("x the bound", at_most=1)
 _KEYS_PER_READ: Final = 500
 
 
@@ -50,9 +50,9 @@ def _stall_replica(trial: TrialServer) -> None:
         _fill(trial, 10_000, 0.8)
 
 
-def _expire_fields(policy: str, trial: TrialServer) -> None:
+def _fill_with_field_ttls(policy: str, trial: TrialServer) -> None:
     trial.configure("maxmemory-policy", policy)
-    writer = trial.writer(FIELD_TTLS)
+    writer = trial.writer(FIELD_TTL_LOAD)
     try:
         writer.send_bytes(2 * trial.scale.limit_bytes)
     except CallError as error:
@@ -60,7 +60,7 @@ def _expire_fields(policy: str, trial: TrialServer) -> None:
             raise
 
 
-def _track_keys(trial: TrialServer) -> None:
+def _grow_tracking_table(trial: TrialServer) -> None:
     _fill(trial, 10_000)
     listener = _connect(trial)
     listener.send(["CLIENT", "TRACKING", "ON"])
@@ -81,7 +81,7 @@ def _write_and_disconnect(how: int, trial: TrialServer) -> None:
     wait_until(lambda: calls in trial.info("commandstats").get("cmdstat_setbit", ""), timeout_s)
 
 
-def _outrun_eviction(trial: TrialServer) -> None:
+def _write_faster_than_eviction(trial: TrialServer) -> None:
     trial.configure("maxmemory", min(trial.scale.limit_bytes, 30 * MB))
     trial.writer(string_load(200)).send_bytes(min(trial.scale.limit_bytes, 30 * MB))
     trial.writer(string_load(500_000)).send_bytes(150 * MB)
@@ -93,8 +93,8 @@ def _replicate_large_value(trial: TrialServer) -> None:
     trial.configure("appendfsync", "no")
     trial.configure("auto-aof-rewrite-percentage", 0)
     replica = trial.start_another_server()
-    replica.follow(trial)
-    wait_until(lambda: replica.has_all_migrated_keys() and trial.has_finished_saving())
+    replica.replicate_from(trial)
+    wait_until(lambda: replica.has_finished_full_sync() and trial.has_finished_saving())
     _fill(trial, 10_000)
     trial.call("SET", "large", bytes(trial.scale.limit_bytes // 5))
     # The bound allows for one large transfer at a time.
@@ -113,20 +113,32 @@ def _measure(
     return [peak_bytes / (max_growth_bytes(limit_bytes) + 2 * in_flight * limit_bytes)]
 
 
-def _row(name: str, action: Callable[[TrialServer], None], in_flight: float = 0) -> BenchmarkRow:
+def _overrun_benchmark(
+    name: str, action: Callable[[TrialServer], None], in_flight: float = 0
+) -> BenchmarkCase:
     """Return a row. `in_flight` is the size of its largest request, as a share of the limit."""
-    return BenchmarkRow(
-        f"overruns: {name}", (_SHARE_OF_BOUND,), partial(_measure, action, in_flight)
+    return BenchmarkCase(
+        f"overruns: {name}", (_SHARE_OF_MAX_GROWTH_METRIC,), partial(_measure, action, in_flight)
     )
 
 
-ROWS: Final = (
-    _row("a replica stops reading", _stall_replica),
-    _row("hash fields with TTLs, noeviction", partial(_expire_fields, "noeviction")),
-    _row("hash fields with TTLs, allkeys-lru", partial(_expire_fields, "allkeys-lru")),
-    _row("client-side caching", _track_keys),
-    _row("a writer half-closes its connection", partial(_write_and_disconnect, socket.SHUT_WR)),
-    _row("a writer closes its connection", partial(_write_and_disconnect, socket.SHUT_RDWR)),
-    _row("values of 500 KB, maxmemory of at most 30 MB", _outrun_eviction),
-    _row("one large value, with an AOF and a replica", _replicate_large_value, in_flight=0.2),
+BENCHMARKS: Final = (
+    _overrun_benchmark("a replica stops reading", _stall_replica),
+    _overrun_benchmark(
+        "hash fields with TTLs, noeviction", partial(_fill_with_field_ttls, "noeviction")
+    ),
+    _overrun_benchmark(
+        "hash fields with TTLs, allkeys-lru", partial(_fill_with_field_ttls, "allkeys-lru")
+    ),
+    _overrun_benchmark("client-side caching", _grow_tracking_table),
+    _overrun_benchmark(
+        "a writer half-closes its connection", partial(_write_and_disconnect, socket.SHUT_WR)
+    ),
+    _overrun_benchmark(
+        "a writer closes its connection", partial(_write_and_disconnect, socket.SHUT_RDWR)
+    ),
+    _overrun_benchmark("values of 500 KB, maxmemory of at most 30 MB", _write_faster_than_eviction),
+    _overrun_benchmark(
+        "one large value, with an AOF and a replica", _replicate_large_value, in_flight=0.2
+    ),
 )

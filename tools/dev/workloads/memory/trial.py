@@ -36,32 +36,32 @@ class MetricGoal:
     at_most: float | None = None
     at_least: float | None = None
     #: Whether the goal is a multiple of the lowest figure of the other servers.
-    is_relative: bool = False
+    is_relative_to_best_other: bool = False
 
     def is_met(self, value: float, others: Sequence[float]) -> bool | None:
         """Return whether the goal is met, or None if there is nothing to compare with."""
         if self.at_least is not None:
             return value >= self.at_least
-        if self.at_most is None or (self.is_relative and not others):
+        if self.at_most is None or (self.is_relative_to_best_other and not others):
             return None
-        return value <= self.at_most * (min(others) if self.is_relative else 1)
+        return value <= self.at_most * (min(others) if self.is_relative_to_best_other else 1)
 
     @property
-    def goal(self) -> str:
+    def goal_text(self) -> str:
         if self.at_least is not None:
             return f"≥ {self.at_least:,.0f}"
         if self.at_most is None:
             return ""
-        return f"≤ {self.at_most:g}" + " x the best other" * self.is_relative
+        return f"≤ {self.at_most:g}" + " x the best other" * self.is_relative_to_best_other
 
 
 @frozen
-class BenchmarkRow:
+class BenchmarkCase:
     name: str
-    figures: tuple[MetricGoal, ...]
+    metrics: tuple[MetricGoal, ...]
     #: Returns a value for each figure.
     measure: Callable[["TrialServer"], Sequence[float]]
-    is_quick: bool = True
+    is_in_quick_run: bool = True
 
 
 def _read_proc_kilobytes(path: str, *names: str) -> int:
@@ -176,9 +176,9 @@ class TrialServer(ExitStack):
         """Start another server of the same kind."""
         return self.enter_context(TrialServer(self.command, self.scale))
 
-    def follow(self, primary: "TrialServer") -> None:
+    def replicate_from(self, primary: "TrialServer") -> None:
         self.call("REPLICAOF", HOST, primary.server.port)
 
-    def has_all_migrated_keys(self) -> bool:
+    def has_finished_full_sync(self) -> bool:
         """Return whether this replica has completed its full sync."""
         return self.info("replication")["master_link_status"] == "up"

@@ -11,16 +11,25 @@ from typing import Final
 
 from attrs import frozen
 
-from ..history import OK, PROBE, WRITE, FaultSpan, History, Operation, ViewSpan, node_name
+from ..history import (
+    ACTION_WRITE,
+    OUTCOME_OK,
+    PROBE_WORKLOAD,
+    FaultSpan,
+    History,
+    NodeViewSpan,
+    Operation,
+    node_name,
+)
 from .base import Finding, group_by_key
 from .loss_windows import PARTITION_FAULTS, PROCESS_FAULTS, isolated_write_limit_ms
 
 #: Shorter pauses between replies are not counted.
 MIN_GAP_MS: Final = 500.0
 #: A failover this long after the end of a fault has another cause.
-_FAILOVER_ATTRIBUTION_MS: Final = 5000.0
+_FAILOVER_AFTER_FAULT_MAX_MS: Final = 5000.0
 #: How long before a fault the node's last reply may be, since probes only run periodically.
-_LAST_REPLY_TOLERANCE_MS: Final = 500.0
+_LAST_REPLY_BEFORE_FAULT_MS: Final = 500.0
 
 
 @frozen
@@ -33,7 +42,7 @@ class AvailabilityGap:
     end_ms: float
 
     @property
-    def seconds(self) -> float:
+    def duration_s(self) -> float:
         return (self.end_ms - self.start_ms) / 1000
 
 
@@ -50,20 +59,20 @@ class ObservedFailover:
     end_ms: float
 
     @property
-    def seconds(self) -> float:
+    def duration_s(self) -> float:
         return (self.end_ms - self.start_ms) / 1000
 
 
 def probes_by_key(history: History) -> dict[str, list[Operation]]:
     """Return the writes of each shard's probe."""
-    return group_by_key(o for o in history.operations if o.workload == PROBE)
+    return group_by_key(o for o in history.operations if o.workload == PROBE_WORKLOAD)
 
 
 def find_gaps(history: History) -> list[AvailabilityGap]:
     """Return the gaps of all probes, in chronological order."""
     gaps = []
     for key, probes in probes_by_key(history).items():
-        answered = [probe.end_ms for probe in probes if probe.outcome == OK]
+        answered = [probe.end_ms for probe in probes if probe.outcome == OUTCOME_OK]
         moments = [0.0, *answered, history.load_end_ms]
         for one, other in pairwise(moments):
             if other - one > MIN_GAP_MS:
@@ -79,9 +88,9 @@ def find_failovers(history: History) -> list[ObservedFailover]:
     """
     found: dict[tuple[float, int], ObservedFailover] = {}
     for probes in probes_by_key(history).values():
-        answered = [probe for probe in probes if probe.outcome == OK]
+        answered = [probe for probe in probes if probe.outcome == OUTCOME_OK]
         for fault in sorted(history.faults, key=lambda each: each.start_ms):
-            failover = _maybe_failover(fault, answered)
+            failover = _find_failover_after_fault(fault, answered)
             if fault.kind not in (*PROCESS_FAULTS, *PARTITION_FAULTS) or failover is None:
                 continue
             failover_key = failover.end_ms, failover.successor
@@ -90,19 +99,21 @@ def find_failovers(history: History) -> list[ObservedFailover]:
                 for each in answered
                 if each.node == failover.node and each.end_ms <= failover.end_ms
             )
-            if failover_key not in found or fault.start_ms <= last_ms + _LAST_REPLY_TOLERANCE_MS:
+            if failover_key not in found or fault.start_ms <= last_ms + _LAST_REPLY_BEFORE_FAULT_MS:
                 found[failover_key] = failover
     return sorted(found.values(), key=lambda failover: failover.start_ms)
 
 
-def _maybe_failover(fault: FaultSpan, answered: Sequence[Operation]) -> ObservedFailover | None:
+def _find_failover_after_fault(
+    fault: FaultSpan, answered: Sequence[Operation]
+) -> ObservedFailover | None:
     before = [probe for probe in answered if probe.end_ms <= fault.start_ms]
     hit = {*fault.nodes, *fault.others} if fault.kind in PARTITION_FAULTS else set(fault.nodes)
     if not before or before[-1].node not in hit:
         return None
     node = before[-1].node
     for probe in answered:
-        if probe.end_ms > fault.end_ms + _FAILOVER_ATTRIBUTION_MS:
+        if probe.end_ms > fault.end_ms + _FAILOVER_AFTER_FAULT_MAX_MS:
             break
         if probe.start_ms >= fault.start_ms and probe.node not in (node, -1):
             return ObservedFailover(fault.kind, node, probe.node, fault.start_ms, probe.end_ms)
@@ -113,7 +124,7 @@ def count_owner_changes(history: History) -> int:
     """Count how often the node that answers a shard's probe changed."""
     changes = 0
     for probes in probes_by_key(history).values():
-        nodes = [probe.node for probe in probes if probe.outcome == OK]
+        nodes = [probe.node for probe in probes if probe.outcome == OUTCOME_OK]
         changes += sum(one != other for one, other in pairwise(nodes))
     return changes
 
@@ -121,11 +132,11 @@ def count_owner_changes(history: History) -> int:
 # ---- split brain ---------------------------------------------------------------------------------
 
 
-def _has_common_slots(one: ViewSpan, other: ViewSpan) -> bool:
+def _has_common_slots(one: NodeViewSpan, other: NodeViewSpan) -> bool:
     return any(a <= d and c <= b for a, b in one.slots for c, d in other.slots)
 
 
-def split_brains(history: History) -> list[tuple[float, float, int, int]]:
+def find_split_brains(history: History) -> list[tuple[float, float, int, int]]:
     """Return the start, end and nodes of each period in which two nodes served a slot."""
     serving = [view for view in history.views if view.role == "primary" and view.is_ok]
     found = []
@@ -146,7 +157,7 @@ def total_duration_s(spans: Iterable[tuple[float, float]]) -> float:
     return total_ms / 1000
 
 
-def _was_replaced_during(fault: FaultSpan, writes: list[Operation]) -> bool:
+def _was_failed_over_during_fault(fault: FaultSpan, writes: list[Operation]) -> bool:
     """Return whether another node took writes for a slot of the affected nodes during a fault."""
     during = [write for write in writes if fault.start_ms < write.end_ms < fault.end_ms]
     slots = {write.slot for write in during if write.node in fault.nodes}
@@ -156,13 +167,13 @@ def _was_replaced_during(fault: FaultSpan, writes: list[Operation]) -> bool:
 def late_minority_writes(history: History) -> list[Finding]:
     """Find writes accepted by an isolated node after it should have noticed."""
     findings = []
-    writes = [o for o in history.operations if o.outcome == OK and o.action == WRITE]
+    writes = [o for o in history.operations if o.outcome == OUTCOME_OK and o.action == ACTION_WRITE]
     promised_s = history.plan.promises.isolated_writes_s
     for fault in history.faults:
         if fault.kind != "isolate" or history.plan.primaries < 3:
             continue
-        limit_ms = fault.start_ms + isolated_write_limit_ms(history.timeout_ms)
-        if promised_s is not None and _was_replaced_during(fault, writes):
+        limit_ms = fault.start_ms + isolated_write_limit_ms(history.node_timeout_ms)
+        if promised_s is not None and _was_failed_over_during_fault(fault, writes):
             limit_ms = fault.start_ms + promised_s * 1000
         late = [
             write

@@ -5,7 +5,7 @@ from typing import Final
 
 from attrs import frozen
 
-from ..history import OK, WRITE, History, Operation
+from ..history import ACTION_WRITE, OUTCOME_OK, History, Operation
 
 
 @frozen
@@ -25,19 +25,19 @@ class Anomaly:
 
     is_violation: bool
     #: Cases of a group are reported together.
-    group: str
-    example: str
+    group_label: str
+    description: str
     at_ms: float
 
 
 #: The number of cases that are listed; the others are only counted.
-EXAMPLES_MAX: Final = 3
+LISTED_ANOMALIES_MAX: Final = 3
 
 
 def summarize_anomalies(checker: str, cases: Iterable[Anomaly]) -> list[Finding]:
     groups: dict[tuple[bool, str], list[Anomaly]] = {}
     for case in cases:
-        groups.setdefault((case.is_violation, case.group), []).append(case)
+        groups.setdefault((case.is_violation, case.group_label), []).append(case)
     findings = []
     for (is_bad, group), members in groups.items():
         members.sort(key=lambda case: case.at_ms)
@@ -45,8 +45,8 @@ def summarize_anomalies(checker: str, cases: Iterable[Anomaly]) -> list[Finding]
         when = f"at {first / 1000:.2f} s"
         if last > first:
             when = f"from {first / 1000:.2f} to {last / 1000:.2f} s"
-        examples = "; ".join(case.example for case in members[:EXAMPLES_MAX])
-        more = "; ..." if len(members) > EXAMPLES_MAX else ""
+        examples = "; ".join(case.description for case in members[:LISTED_ANOMALIES_MAX])
+        more = "; ..." if len(members) > LISTED_ANOMALIES_MAX else ""
         findings.append(
             Finding(checker, is_bad, f"{len(members)} {group} {when}: {examples}{more}", first)
         )
@@ -66,7 +66,7 @@ def acknowledged_writes(history: History, *workloads: str) -> list[Operation]:
     return [
         each
         for each in history.operations
-        if each.outcome == OK and each.action == WRITE and each.workload in workloads
+        if each.outcome == OUTCOME_OK and each.action == ACTION_WRITE and each.workload in workloads
     ]
 
 

@@ -5,7 +5,7 @@ from typing import Final
 from ..history import History, node_name
 from .base import Finding
 
-NAME: Final = "convergence"
+CHECKER_NAME: Final = "convergence"
 _LISTED_KEYS_MAX: Final = 3
 
 
@@ -16,7 +16,7 @@ def check_convergence(history: History) -> list[Finding]:
         lines = history.convergence_error.splitlines() or [
             "the nodes never agreed on the cluster state"
         ]
-        findings.append(Finding(NAME, True, " | ".join(lines[:8])))
+        findings.append(Finding(CHECKER_NAME, True, " | ".join(lines[:8])))
     different = [
         (final.key, number, copy, final.value)
         for final in history.final_reads

@@ -13,7 +13,16 @@ from typing import Final
 
 from attrs import frozen
 
-from ..history import INFO, OK, OUTCOME_FAIL, READ, WRITE, History, Operation, Value
+from ..history import (
+    ACTION_READ,
+    ACTION_WRITE,
+    OUTCOME_FAIL,
+    OUTCOME_OK,
+    OUTCOME_UNKNOWN,
+    History,
+    Operation,
+    OperationValue,
+)
 from .base import group_by_key
 
 SEARCH_STATES_MAX: Final = 100_000
@@ -35,7 +44,7 @@ class TimedCall:
     end_ms: float
     is_read: bool
     #: The value written or read; for an increment, the reply (None: unknown).
-    value: Value
+    value: OperationValue
 
     @property
     def has_taken_effect(self) -> bool:
@@ -44,17 +53,17 @@ class TimedCall:
 
 
 #: Returns the state after a call, or None if its reply is impossible in this state.
-ModelStep = Callable[[Value, TimedCall], tuple[Value] | None]
+ModelStep = Callable[[OperationValue, TimedCall], tuple[OperationValue] | None]
 
 
-def register_step(state: Value, call: TimedCall) -> tuple[Value] | None:
+def apply_call_to_register(state: OperationValue, call: TimedCall) -> tuple[OperationValue] | None:
     """Apply a call to a register that holds a single value."""
     if not call.is_read:
         return (call.value,)
     return (state,) if state == call.value else None
 
 
-def counter_step(state: Value, call: TimedCall) -> tuple[Value] | None:
+def apply_call_to_counter(state: OperationValue, call: TimedCall) -> tuple[OperationValue] | None:
     """Apply a call to a counter that INCR increments."""
     count = state if isinstance(state, int) else 0
     if call.is_read:
@@ -62,33 +71,43 @@ def counter_step(state: Value, call: TimedCall) -> tuple[Value] | None:
     return (count + 1,) if call.value in (None, count + 1) else None
 
 
-MODEL_STEPS: Final[dict[str, ModelStep]] = {"register": register_step, "counter": counter_step}
+MODEL_STEP_BY_WORKLOAD: Final[dict[str, ModelStep]] = {
+    "register": apply_call_to_register,
+    "counter": apply_call_to_counter,
+}
 
 
 def to_timed_calls(operations: Sequence[Operation], workload: str) -> list[TimedCall]:
     """Convert the operations on a key."""
-    read_values = {o.value for o in operations if o.action == READ and isinstance(o.value, int)}
+    read_values = {
+        o.value for o in operations if o.action == ACTION_READ and isinstance(o.value, int)
+    }
     calls = []
     for each in operations:
-        if each.outcome == OUTCOME_FAIL or (each.action == READ and each.outcome == INFO):
+        if each.outcome == OUTCOME_FAIL or (
+            each.action == ACTION_READ and each.outcome == OUTCOME_UNKNOWN
+        ):
             continue
-        is_unknown = each.outcome == INFO
+        is_unknown = each.outcome == OUTCOME_UNKNOWN
         if is_unknown and workload == "register" and each.value not in read_values:
             # No client saw its effect, so it can be ignored.
             continue
-        value = each.reply if workload == "counter" and each.action == WRITE else each.value
+        value = each.reply if workload == "counter" and each.action == ACTION_WRITE else each.value
         end_ms = inf if is_unknown else each.end_ms
-        calls.append(TimedCall(each.start_ms, end_ms, each.action == READ, value))
+        calls.append(TimedCall(each.start_ms, end_ms, each.action == ACTION_READ, value))
     return sorted(calls, key=lambda call: call.start_ms)
 
 
-def search(
-    calls: Sequence[TimedCall], step: ModelStep, state: Value = None, limit: int = SEARCH_STATES_MAX
+def search_linearization(
+    calls: Sequence[TimedCall],
+    step: ModelStep,
+    state: OperationValue = None,
+    limit: int = SEARCH_STATES_MAX,
 ) -> SearchResult:
     """Search depth-first for a valid order of the calls."""
     certain = sum(1 << index for index, call in enumerate(calls) if call.has_taken_effect)
     visited: set[tuple[int, str]] = set()
-    stack: list[tuple[int, Value]] = [(0, state)]
+    stack: list[tuple[int, OperationValue]] = [(0, state)]
     while stack:
         done, current_state = stack.pop()
         if done & certain == certain:
@@ -104,8 +123,8 @@ def search(
 
 
 def _successor_states(
-    calls: Sequence[TimedCall], step: ModelStep, done: int, current_state: Value
-) -> list[tuple[int, Value]]:
+    calls: Sequence[TimedCall], step: ModelStep, done: int, current_state: OperationValue
+) -> list[tuple[int, OperationValue]]:
     """Return the successor states. A call is eligible if no pending call precedes it."""
     first_end_ms = min(
         (call.end_ms for index, call in enumerate(calls) if not done >> index & 1), default=inf
@@ -127,7 +146,7 @@ def check_linearizability(history: History) -> dict[str, SearchResult]:
     answers = {}
     final_reads = history.reliable_final_reads()
     for key, group in group_by_key(
-        o for o in history.operations if o.workload in MODEL_STEPS
+        o for o in history.operations if o.workload in MODEL_STEP_BY_WORKLOAD
     ).items():
         workload = group[0].workload
         operations = list(group)
@@ -135,7 +154,11 @@ def check_linearizability(history: History) -> dict[str, SearchResult]:
             late_ms = max(o.end_ms for o in operations) + 1
             value = final_reads[key].value
             operations.append(
-                Operation("final", workload, READ, key, value, late_ms, late_ms + 1, OK)
+                Operation(
+                    "final", workload, ACTION_READ, key, value, late_ms, late_ms + 1, OUTCOME_OK
+                )
             )
-        answers[key] = search(to_timed_calls(operations, workload), MODEL_STEPS[workload])
+        answers[key] = search_linearization(
+            to_timed_calls(operations, workload), MODEL_STEP_BY_WORKLOAD[workload]
+        )
     return answers

@@ -24,7 +24,7 @@ MAX_REPLICATION_LAG_MS: Final = 1000.0
 #: Additional delays because processes wait for a CPU.
 SCHEDULING_SLACK_MS: Final = 500.0
 #: How long a replica may take to follow its primary again after a fault.
-RESYNC_MS: Final = 3000.0
+RESYNC_ALLOWANCE_MS: Final = 3000.0
 
 PROCESS_FAULTS: Final = ("kill", "stop", "pause")
 PARTITION_FAULTS: Final = ("isolate", "partition", "ring")
@@ -80,7 +80,7 @@ def _windows_for_fault(fault: FaultSpan, history: History) -> list[LossWindow]:
         if fault.kind == "isolate" or not fault.is_one_way:
             # A node detects that it receives nothing. If only its outgoing messages are lost, it
             # depends on other nodes to notify it.
-            last = min(start + isolated_write_limit_ms(history.timeout_ms), last)
+            last = min(start + isolated_write_limit_ms(history.node_timeout_ms), last)
         cut = {*nodes, *fault.others}
         return [
             LossWindow("deposed", start - MAX_REPLICATION_LAG_MS, last, node)
@@ -109,13 +109,13 @@ def _interrupted_replication_windows(history: History) -> list[LossWindow]:
             continue
         is_crash = end.kind in PROCESS_FAULTS
         last_ms = end.start_ms + (
-            SCHEDULING_SLACK_MS if is_crash else isolated_write_limit_ms(history.timeout_ms)
+            SCHEDULING_SLACK_MS if is_crash else isolated_write_limit_ms(history.node_timeout_ms)
         )
         for node in end.nodes if is_crash else sorted({*end.nodes, *end.others}):
             for fault in history.faults:
                 behind = frozenset({*fault.nodes, *fault.others} - {node})
                 keeps_apart = fault.kind in PROCESS_FAULTS + PARTITION_FAULTS and fault is not end
-                is_near = fault.start_ms < end.start_ms < fault.end_ms + RESYNC_MS
+                is_near = fault.start_ms < end.start_ms < fault.end_ms + RESYNC_ALLOWANCE_MS
                 if behind and keeps_apart and is_near:
                     reason = "crash" if is_crash else "deposed"
                     first_ms = fault.start_ms - MAX_REPLICATION_LAG_MS
@@ -150,13 +150,13 @@ def _reshard_windows(history: History) -> list[LossWindow]:
 @define
 class LossWindows:
     history: History
-    all: list[LossWindow] = Factory(list)
+    windows: list[LossWindow] = Factory(list)
 
     def __attrs_post_init__(self) -> None:
         for fault in self.history.faults:
-            self.all += _windows_for_fault(fault, self.history)
-        self.all += _interrupted_replication_windows(self.history)
-        self.all += _reshard_windows(self.history)
+            self.windows += _windows_for_fault(fault, self.history)
+        self.windows += _interrupted_replication_windows(self.history)
+        self.windows += _reshard_windows(self.history)
 
     def window_for_write(self, operation: Operation) -> LossWindow | None:
         """Return the window that explains the loss of an acknowledged write, if any."""
@@ -172,12 +172,12 @@ class LossWindows:
     def _matching_windows(self, operation: Operation, moment_ms: float) -> Sequence[LossWindow]:
         return [
             window
-            for window in self.all
+            for window in self.windows
             if window.contains(operation, moment_ms)
-            and (window.reason == "reshard" or self._was_replaced(operation, window))
+            and (window.reason == "reshard" or self._was_slot_taken_over(operation, window))
         ]
 
-    def _was_replaced(self, operation: Operation, window: LossWindow) -> bool:
+    def _was_slot_taken_over(self, operation: Operation, window: LossWindow) -> bool:
         """Return whether another node served the slot after the window started."""
         slot = operation.slot
         return any(

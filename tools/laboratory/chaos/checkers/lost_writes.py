@@ -11,7 +11,16 @@ from typing import Final
 
 from attrs import Factory, define, frozen
 
-from ..history import OK, OUTCOME_FAIL, WRITE, FinalRead, History, Operation, Value, node_name
+from ..history import (
+    ACTION_WRITE,
+    OUTCOME_FAIL,
+    OUTCOME_OK,
+    FinalRead,
+    History,
+    Operation,
+    OperationValue,
+    node_name,
+)
 from .base import (
     Anomaly,
     Finding,
@@ -22,7 +31,7 @@ from .base import (
 )
 from .loss_windows import LossWindow, LossWindows
 
-NAME: Final = "lost-writes"
+CHECKER_NAME: Final = "lost-writes"
 COLLECTION_WORKLOADS: Final = ("append", "set", "transaction")
 
 
@@ -31,11 +40,11 @@ class LostWrite:
     """An acknowledged write that was lost."""
 
     operation: Operation
-    window: LossWindow | None
+    excusing_window: LossWindow | None
 
     def __str__(self) -> str:
         write = self.operation
-        reason = self.window.reason if self.window is not None else "unexplained"
+        reason = self.excusing_window.reason if self.excusing_window is not None else "unexplained"
         return (
             f"{write.workload} {write.key} lost {write.value}, "
             f"acknowledged by {node_name(write.node)} at {write.end_ms / 1000:.2f} s ({reason})"
@@ -46,14 +55,14 @@ class LostWrite:
 class LostWritesResult:
     losses: list[LostWrite] = Factory(list)
     findings: list[Finding] = Factory(list)
-    acknowledged: int = 0
+    acknowledged_count: int = 0
     #: Keys whose writes cannot be judged.
     unreadable_keys: int = 0
 
     @property
     def excused_count(self) -> int:
         """The number of losses that asynchronous replication allows."""
-        return sum(loss.window is not None for loss in self.losses)
+        return sum(loss.excusing_window is not None for loss in self.losses)
 
     @property
     def unexcused_count(self) -> int:
@@ -66,7 +75,7 @@ class LostWritesResult:
         return sum((loss.operation.replicas or 0) > 0 for loss in self.losses)
 
 
-def elements_of(value: Value, workload: str) -> set[int]:
+def elements_of(value: OperationValue, workload: str) -> set[int]:
     """Return the elements of a value, or for a transaction, the elements in both lists."""
     if not isinstance(value, list):
         return set()
@@ -84,21 +93,22 @@ def check_lost_writes(history: History, windows: LossWindows) -> LostWritesResul
     result.unreadable_keys = len(unread)
     if unread:
         message = f"{len(unread)} keys could not be read at the end: {', '.join(unread[:5])}"
-        result.findings.append(Finding(NAME, True, message))
+        result.findings.append(Finding(CHECKER_NAME, True, message))
     for kind, find_lost in _LOSS_FINDERS_BY_WORKLOAD.items():
         writes = acknowledged_writes(history, kind)
-        result.acknowledged += len(writes)
+        result.acknowledged_count += len(writes)
         for key, group in group_by_key(writes).items():
             if key in final_reads:
                 lost, lost_count = find_lost(group, final_reads[key])
                 found = [LostWrite(each, windows.window_for_write(each)) for each in lost]
                 # If it's ambiguous which write was lost, prefer one whose loss is allowed.
-                found.sort(key=lambda loss: loss.window is None)
+                found.sort(key=lambda loss: loss.excusing_window is None)
                 result.losses += found[:lost_count]
     result.findings += summarize_anomalies(
-        NAME, [_loss_as_anomaly(loss, history.plan.promises.lost_writes) for loss in result.losses]
+        CHECKER_NAME,
+        [_loss_as_anomaly(loss, history.plan.promises.lost_writes) for loss in result.losses],
     )
-    result.findings += _find_replication_gaps(history, result.losses, final_reads)
+    result.findings += _find_out_of_order_losses(history, result.losses, final_reads)
     result.findings += _find_applied_rejected_writes(history, final_reads)
     result.findings += _find_duplicates_and_torn_transactions(final_reads.values())
     return result
@@ -106,9 +116,9 @@ def check_lost_writes(history: History, windows: LossWindows) -> LostWritesResul
 
 def _loss_as_anomaly(loss: LostWrite, tolerance: str) -> Anomaly:
     write = loss.operation
-    reason = loss.window.reason if loss.window is not None else "unexplained"
+    reason = loss.excusing_window.reason if loss.excusing_window is not None else "unexplained"
     return Anomaly(
-        is_promise_broken(tolerance, is_excused=loss.window is not None),
+        is_promise_broken(tolerance, is_excused=loss.excusing_window is not None),
         f"lost ({reason}), acknowledged by {node_name(write.node)}",
         f"{write.value} of {write.key}",
         write.end_ms,
@@ -145,7 +155,7 @@ def _lost_increments(writes: Sequence[Operation], final: FinalRead) -> tuple[lis
     missing = len(writes) - surviving
     if missing <= 0:
         return [], 0
-    seen: dict[Value, int] = {}
+    seen: dict[OperationValue, int] = {}
     for write in writes:
         seen[write.reply] = seen.get(write.reply, 0) + 1
     suspects = [
@@ -166,14 +176,14 @@ _LOSS_FINDERS_BY_WORKLOAD: Final = {
 }
 
 
-def _find_replication_gaps(
+def _find_out_of_order_losses(
     history: History, losses: Iterable[LostWrite], final_reads: Mapping[str, FinalRead]
 ) -> list[Finding]:
     """Find gaps. Replication is ordered, so a crash must lose all writes after a lost one."""
     findings = []
     writes = group_by_key(acknowledged_writes(history, *COLLECTION_WORKLOADS))
     for loss in losses:
-        window, lost = loss.window, loss.operation
+        window, lost = loss.excusing_window, loss.operation
         if window is None or window.reason != "crash" or lost.key not in final_reads:
             continue
         surviving = elements_of(final_reads[lost.key].value, lost.workload)
@@ -194,7 +204,7 @@ def _find_applied_rejected_writes(
     for write in history.operations:
         if (
             write.outcome != OUTCOME_FAIL
-            or write.action != WRITE
+            or write.action != ACTION_WRITE
             or write.workload not in COLLECTION_WORKLOADS
         ):
             continue
@@ -229,4 +239,4 @@ def count_outcomes(history: History) -> dict[str, int]:
     for each in history.operations:
         if each.workload != "probe":
             counts[each.outcome] = counts.get(each.outcome, 0) + 1
-    return {OK: 0, **counts}
+    return {OUTCOME_OK: 0, **counts}

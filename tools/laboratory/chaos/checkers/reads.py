@@ -9,20 +9,30 @@ from typing import Final
 
 from attrs import Factory, define
 
-from ..history import OK, OUTCOME_FAIL, READ, WRITE, FinalRead, History, Operation, Value, node_name
+from ..history import (
+    ACTION_READ,
+    ACTION_WRITE,
+    OUTCOME_FAIL,
+    OUTCOME_OK,
+    FinalRead,
+    History,
+    Operation,
+    OperationValue,
+    node_name,
+)
 from .base import Anomaly, Finding, group_by_key, is_promise_broken, summarize_anomalies
 from .loss_windows import LossWindows
 from .lost_writes import COLLECTION_WORKLOADS, LostWritesResult, elements_of
 
-STALE_READS_CHECKER: Final = "stale-reads"
-DIRTY_READS_CHECKER: Final = "dirty-reads"
+STALE_READS_CHECKER_NAME: Final = "stale-reads"
+DIRTY_READS_CHECKER_NAME: Final = "dirty-reads"
 
 
 @define
 class ReadCheckResult:
-    stale: int = 0
+    stale_count: int = 0
     stale_unexplained: int = 0
-    dirty: int = 0
+    dirty_count: int = 0
     findings: list[Finding] = Factory(list)
     stale_cases: list[Anomaly] = Factory(list)
     dirty_cases: list[Anomaly] = Factory(list)
@@ -40,10 +50,10 @@ def check_reads(
     )
     for key, group in groups.items():
         final = final_reads.get(key)
-        writes = [o for o in group if o.action == WRITE and o.outcome == OK]
-        refused = {o.value for o in group if o.action == WRITE and o.outcome == OUTCOME_FAIL}
+        writes = [o for o in group if o.action == ACTION_WRITE and o.outcome == OUTCOME_OK]
+        refused = {o.value for o in group if o.action == ACTION_WRITE and o.outcome == OUTCOME_FAIL}
         for read in group:
-            if read.action != READ or read.outcome != OK:
+            if read.action != ACTION_READ or read.outcome != OUTCOME_OK:
                 continue
             if read.workload == "register":
                 missed = _overwriting_write(read, writes)
@@ -53,8 +63,8 @@ def check_reads(
             if missed is not None and (key, missed.value) not in lost:
                 _record_stale_read(result, history, windows, read, missed)
             _check_torn_read(result, read)
-    result.findings += summarize_anomalies(STALE_READS_CHECKER, result.stale_cases)
-    result.findings += summarize_anomalies(DIRTY_READS_CHECKER, result.dirty_cases)
+    result.findings += summarize_anomalies(STALE_READS_CHECKER_NAME, result.stale_cases)
+    result.findings += summarize_anomalies(DIRTY_READS_CHECKER_NAME, result.dirty_cases)
     return result
 
 
@@ -90,7 +100,7 @@ def _record_stale_read(
     if window is None and read.workload == "register":
         # The newer value may have been lost as well, which a register cannot show at the end.
         window = windows.window_for_write(missed)
-    result.stale += 1
+    result.stale_count += 1
     result.stale_unexplained += window is None
     broken = is_promise_broken(history.plan.promises.stale_reads, is_excused=window is not None)
     reason = window.reason if window is not None else "unexplained"
@@ -107,8 +117,8 @@ def _check_dirty_read(
     history: History,
     read: Operation,
     final: FinalRead | None,
-    refused: set[Value],
-    lost: Mapping[tuple[str, Value], object],
+    refused: set[OperationValue],
+    lost: Mapping[tuple[str, OperationValue], object],
 ) -> None:
     if final is None:
         return
@@ -118,11 +128,11 @@ def _check_dirty_read(
         message = (
             f"{read.key}: {node_name(read.node)} shows {sorted(aborted)[:5]}, which were refused"
         )
-        result.findings.append(Finding(DIRTY_READS_CHECKER, True, message, read.start_ms))
+        result.findings.append(Finding(DIRTY_READS_CHECKER_NAME, True, message, read.start_ms))
     gone = seen - elements_of(final.value, read.workload)
     if not gone:
         return
-    result.dirty += 1
+    result.dirty_count += 1
     # Reads of lost writes follow from the losses, and are judged with them.
     excuses = [lost.get((read.key, value)) for value in gone]
     has_excuse = all(getattr(loss, "window", True) is not None for loss in excuses)

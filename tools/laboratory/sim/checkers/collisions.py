@@ -14,14 +14,17 @@ class EpochCollisionChecker(Checker):
     """Checks the outcome of every epoch collision."""
 
     name: ClassVar[str] = "collisions"
-    events: ClassVar[tuple[type, ...]] = (EpochCollision,)
+    event_types: ClassVar[tuple[type, ...]] = (EpochCollision,)
 
     def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
         if not isinstance(event, EpochCollision) or not event.moves:
             return
         other = process.core.state.nodes[event.node_id]
-        if other.shard_id == process.myself.shard_id and other.offset > process.offset():
+        if (
+            other.shard_id == process.myself.shard_id
+            and other.replication_offset > process.replication_offset()
+        ):
             self.fail(
-                f"{process.name} at offset {process.offset()} takes a newer epoch than "
-                f"{self.world.name_of(event.node_id)} of its shard at {other.offset}"
+                f"{process.name} at offset {process.replication_offset()} takes a newer epoch than "
+                f"{self.world.name_of(event.node_id)} of its shard at {other.replication_offset}"
             )

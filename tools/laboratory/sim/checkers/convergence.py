@@ -34,7 +34,7 @@ class SlotOwnerChecker(Checker):
         if seen != ALL_SLOTS:
             return f"{(ALL_SLOTS & ~seen).bit_count()} slots have no owner"
         for process in live:
-            owners = process.core.state.owners
+            owners = process.core.state.slot_owners
             if len(owners) != len(claims):
                 return f"{process.name} sees {len(owners)} owners of slots, not {len(claims)}"
             for node_id, mask in claims.items():
@@ -109,7 +109,7 @@ class ChainedReplicationChecker(Checker):
         for process in self.world.live_processes():
             if process.myself.is_primary:
                 continue
-            primary = self.world.by_id.get(process.myself.replica_of or "")
+            primary = self.world.processes_by_id.get(process.myself.replica_of or "")
             if primary is None or not primary.is_responsive:
                 return f"{process.name} follows no living node"
             if primary.myself.is_replica:

@@ -18,12 +18,12 @@ class SaveBeforeSendChecker(Checker):
 
     def on_outputs(self, process: "Process", outputs: Outputs) -> None:
         """Check the packets, after any write of nodes.conf that the core requested."""
-        if not outputs.send:
+        if not outputs.packets_to_send:
             return
-        durable, seen = process.disk.durable, None
+        durable, seen = process.disk.synced_content, None
         myself, is_primary = durable.myself, process.myself.is_primary
         shown_slots: bytes | None = None
-        for send in outputs.send:
+        for send in outputs.packets_to_send:
             header = send.message.header
             if header is None:
                 continue

@@ -25,7 +25,7 @@ class ElectionChecker(Checker):
     """Checks each step that a candidate takes."""
 
     name: ClassVar[str] = "elections"
-    events: ClassVar[tuple[type, ...]] = (
+    event_types: ClassVar[tuple[type, ...]] = (
         ElectionScheduled,
         VotesAsked,
         ElectionWon,
@@ -36,37 +36,38 @@ class ElectionChecker(Checker):
     def __init__(self, world: "World") -> None:
         super().__init__(world)
         #: How each process's last election ended, or None if it was won.
-        self.last_election_end: dict[tuple[int, int], ElectionEndReason | None] = {}
+        self.last_end_reasons: dict[tuple[int, int], ElectionEndReason | None] = {}
 
     def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
         boot_key = (process.index, process.boot_count)
         match event:
             case ElectionScheduled():
-                self.on_scheduled(process, event)
+                self.check_election_rank(process, event)
             case VotesAsked():
                 self.on_votes_requested(process)
             case ElectionWon():
-                self.last_election_end[boot_key] = None
+                self.last_end_reasons[boot_key] = None
             case ElectionEnded():
-                self.last_election_end[boot_key] = event.reason
+                self.last_end_reasons[boot_key] = event.reason
             case FailoverNotStarted(reason=NoElectionReason.RETRY_LATER):
-                end = self.last_election_end.get(boot_key)
+                end = self.last_end_reasons.get(boot_key)
                 if end is not ElectionEndReason.NO_VOTES:
                     outcome = "was won" if end is None else end.value
                     self.fail(f"{process.name} waits for a retry, but the last time {outcome}")
             case _:
                 pass
 
-    def on_scheduled(self, process: "Process", event: ElectionScheduled) -> None:
+    def check_election_rank(self, process: "Process", event: ElectionScheduled) -> None:
         """Check that the replica ranks behind all siblings with more data, with ties
         broken by ID.
         """
-        manual = process.core.state.manual
+        manual = process.core.state.manual_failover
         if manual is not None and manual.can_start:
             return
         rank = sum(
-            (node.offset, process.node_id) > (process.offset(), node.node_id)
-            for node in self.siblings(process)
+            (node.replication_offset, process.node_id)
+            > (process.replication_offset(), node.node_id)
+            for node in self.eligible_sibling_replicas(process)
         )
         if event.rank < rank:
             self.fail(f"{process.name} has rank {event.rank}; {rank} siblings are before it")
@@ -76,22 +77,24 @@ class ElectionChecker(Checker):
         with data.
         """
         state = process.core.state
-        if state.manual is not None:
+        if state.manual_failover is not None:
             return
         primary = state.primary_of(process.myself)
         if primary is None or not primary.slot_mask or not primary.must_be_replaced:
             name = self.world.name_of(process.myself.replica_of)
             self.fail(f"{process.name} asks for votes, though {name} does not fail or has no slots")
-        if process.offset() == 0 and any(node.offset > 0 for node in self.siblings(process)):
+        if process.replication_offset() == 0 and any(
+            node.replication_offset > 0 for node in self.eligible_sibling_replicas(process)
+        ):
             self.fail(f"{process.name} asks for votes without data, though a sibling has some")
 
     @staticmethod
-    def siblings(process: "Process") -> list[Node]:
+    def eligible_sibling_replicas(process: "Process") -> list[Node]:
         """Return the other replicas of the same primary that the process considers eligible."""
         state = process.core.state
         return [
             node
-            for node in state.members()
+            for node in state.other_members()
             if node.replica_of == state.myself.replica_of
             and node.replica_of is not None
             and not node.is_failing

@@ -44,9 +44,9 @@ class MonotonicEpochChecker(Checker):
         before = self.published_epochs.get(index, 0)
         if epoch < before:
             self.fail(f"{process.name} went back from epoch {before} to {epoch}")
-        if outputs.send:
+        if outputs.packets_to_send:
             self.published_epochs[index] = epoch
-        if outputs.save is not None and process.myself.is_primary:
+        if outputs.state_to_save is not None and process.myself.is_primary:
             own = process.myself.config_epoch
             if own < self.saved_config_epochs.get(index, 0):
                 self.fail(

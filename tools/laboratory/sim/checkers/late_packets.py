@@ -21,11 +21,11 @@ class LatePacketChecker(Checker):
         #: The epoch of each sender, keyed by (receiver, boot).
         self.highest_epochs_seen: dict[tuple[int, int], dict[NodeId, int]] = {}
         #: The receiver's view of the sender's primary and slots before a delayed packet.
-        self.role: tuple[NodeId | None, int] | None = None
+        self.sender_role_before_packet: tuple[NodeId | None, int] | None = None
 
     def before_message(self, process: "Process", link_id: LinkId, message: Message) -> None:
         """Save the sender's role and slots if the packet is outdated."""
-        self.role = None
+        self.sender_role_before_packet = None
         header = message.header
         if header is None or not isinstance(message, Heartbeat):
             return
@@ -34,14 +34,14 @@ class LatePacketChecker(Checker):
             return
         node = process.core.state.maybe_member(header.sender)
         if node is not None and link_id in process.core.state.links:
-            self.role = (node.replica_of, node.slot_mask)
+            self.sender_role_before_packet = (node.replica_of, node.slot_mask)
 
     def after_message(self, process: "Process", link_id: LinkId, message: Message) -> None:
         """Check that an outdated packet didn't change the sender's role or slots."""
         header = message.header
         if header is None or not isinstance(message, Heartbeat):
             return
-        if self.role is None:
+        if self.sender_role_before_packet is None:
             # If the packet caused the link to be closed (for example, because it came from an
             # unexpected node), it may not have been processed.
             if link_id in process.core.state.links:
@@ -50,7 +50,7 @@ class LatePacketChecker(Checker):
                     seen[header.sender] = header.current_epoch
             return
         node = process.core.state.maybe_member(header.sender)
-        if node is not None and (node.replica_of, node.slot_mask) != self.role:
+        if node is not None and (node.replica_of, node.slot_mask) != self.sender_role_before_packet:
             sender = self.world.name_of(header.sender)
             self.fail(
                 f"{process.name} changed the role of {sender} by a packet of epoch "

@@ -26,14 +26,14 @@ from .base import Checker
 if TYPE_CHECKING:
     from ..process import Process
     from ..world import World
-    from ..writes import Write
+    from ..writes import AcknowledgedWrite
 
 
 class LostWriteChecker(Checker):
     """Marks the writes that may be lost, and checks at the end that all others survived."""
 
     name: ClassVar[str] = "lost-writes"
-    events: ClassVar[tuple[type, ...]] = (
+    event_types: ClassVar[tuple[type, ...]] = (
         OffsetReached,
         ManualFailoverEnded,
         BecamePrimary,
@@ -71,7 +71,7 @@ class LostWriteChecker(Checker):
 
     def record_unelected_owner_window(self, mask: int, since: int) -> None:
         """Record a window in which the slots have no elected owner, so writes may be lost."""
-        window_ms = 2 * self.world.options.patience_ms + 1_000
+        window_ms = 2 * self.world.options.election_timeout_ms + 1_000
         self.unelected_owner_windows.append((since - window_ms, self.now + window_ms, mask))
 
     def on_promotion(self, process: "Process", former_id: NodeId | None) -> None:
@@ -79,7 +79,7 @@ class LostWriteChecker(Checker):
 
         This is called before the role change is applied, so both datasets are still unchanged.
         """
-        former = self.world.by_id.get(former_id or "")
+        former = self.world.processes_by_id.get(former_id or "")
         self.promoted_at[process.index] = self.now
         if former is None:
             return
@@ -87,9 +87,9 @@ class LostWriteChecker(Checker):
             self.manual_failover_ended_at.get(process.index) == self.now
             and former.is_write_paused()
         )
-        for slot, numbers in former.data.slots.items():
-            for number in sorted(numbers - process.data.slots.get(slot, set())):
-                write = self.world.writes[number]
+        for slot, numbers in former.data.writes_by_slot.items():
+            for number in sorted(numbers - process.data.writes_by_slot.get(slot, set())):
+                write = self.world.acknowledged_writes[number]
                 if is_lossless:
                     self.fail(
                         f"{process.name} takes over from {former.name} by a manual failover "
@@ -97,22 +97,22 @@ class LostWriteChecker(Checker):
                     )
                 write.permitted_loss_reason = f"not replicated when {process.name} was promoted"
 
-    def on_write(self, write: "Write") -> None:
+    def on_write(self, write: "AcknowledgedWrite") -> None:
         """Excuse the write if it was acknowledged by a node that had been replaced."""
-        process = self.world.processes[write.by]
+        process = self.world.processes[write.node_index]
         if not process.myself.slot_mask >> write.slot & 1:
             # The node accepted the write for a slot that it is still importing.
             return
         for index, at in self.promoted_at.items():
             other = self.world.processes[index]
-            if index == write.by or not other.myself.slot_mask >> write.slot & 1:
+            if index == write.node_index or not other.myself.slot_mask >> write.slot & 1:
                 continue
             if other.myself.config_epoch <= process.myself.config_epoch:
                 continue
-            since = max(at, process.up_since, self.world.disturbed_at)
+            since = max(at, process.up_since, self.world.last_fault_change_at)
             late_ms = self.now - since
-            limit_ms = 2 * self.world.options.patience_ms + 1_000
-            if other.is_up and self.world.active_faults == 0 and late_ms > limit_ms:
+            limit_ms = 2 * self.world.options.election_timeout_ms + 1_000
+            if other.is_up and self.world.active_fault_count == 0 and late_ms > limit_ms:
                 self.fail(f"{process.name} serves {late_ms} ms after {other.name} took its slots")
             write.permitted_loss_reason = (
                 f"acknowledged by {process.name}, which {other.name} had replaced"
@@ -121,11 +121,11 @@ class LostWriteChecker(Checker):
     def on_end(self) -> None:
         """Check that every acknowledged write without an excuse is on the slot's owner."""
         world = self.world
-        for write in world.writes:
-            if write.permitted_loss_reason or write.slot in world.disturbed_slots:
+        for write in world.acknowledged_writes:
+            if write.permitted_loss_reason or write.slot in world.interrupted_migration_slots:
                 continue
             if any(
-                a <= write.at <= b and mask >> write.slot & 1
+                a <= write.acknowledged_at <= b and mask >> write.slot & 1
                 for a, b, mask in self.unelected_owner_windows
             ):
                 write.permitted_loss_reason = (
@@ -133,9 +133,9 @@ class LostWriteChecker(Checker):
                 )
                 continue
             owner = next(p for p in world.live_processes() if p.myself.slot_mask >> write.slot & 1)
-            if write.number not in owner.data.slots.get(write.slot, ()):
-                by = world.processes[write.by].name
+            if write.number not in owner.data.writes_by_slot.get(write.slot, ()):
+                by = world.processes[write.node_index].name
                 self.fail(
                     f"write {write.number} to slot {write.slot}, acknowledged by {by} at "
-                    f"{write.at} ms, is not at {owner.name}"
+                    f"{write.acknowledged_at} ms, is not at {owner.name}"
                 )

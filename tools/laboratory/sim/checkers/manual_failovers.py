@@ -16,7 +16,7 @@ class ManualFailoverChecker(Checker):
     """Tracks the replica for which each primary has paused its clients."""
 
     name: ClassVar[str] = "manual"
-    events: ClassVar[tuple[type, ...]] = (ManualFailoverStarted, ManualFailoverEnded)
+    event_types: ClassVar[tuple[type, ...]] = (ManualFailoverStarted, ManualFailoverEnded)
 
     def __init__(self, world: "World") -> None:
         super().__init__(world)
@@ -39,10 +39,10 @@ class ManualFailoverChecker(Checker):
         requester = self.paused_for_replica.get((process.index, process.boot_count))
         if requester is None:
             return
-        for send in outputs.send:
+        for send in outputs.packets_to_send:
             header = send.message.header
             if header is None or not header.message_flags & MessageFlag.PAUSED:
                 continue
             pipe = process.pipes.get(send.link_id)
-            if pipe is not None and pipe.target is not self.world.by_id.get(requester):
+            if pipe is not None and pipe.target is not self.world.processes_by_id.get(requester):
                 self.fail(f"{process.name} shows {pipe.target.name} that it holds its clients")

@@ -13,19 +13,19 @@ from .base import Checker
 if TYPE_CHECKING:
     from ..process import Process
     from ..world import World
-    from ..writes import Write
+    from ..writes import AcknowledgedWrite
 
 
 class MinorityPrimaryChecker(Checker):
     """Tracks when each node actually entered a minority, and when it last detected one."""
 
     name: ClassVar[str] = "minority"
-    events: ClassVar[tuple[type, ...]] = (HealthChanged, VotesAsked, ElectionWon)
+    event_types: ClassVar[tuple[type, ...]] = (HealthChanged, VotesAsked, ElectionWon)
 
     def __init__(self, world: "World") -> None:
         super().__init__(world)
-        self.since: dict[int, int] = {}
-        self.voters: dict[int, tuple[NodeId, ...]] = {}
+        self.in_minority_since: dict[int, int] = {}
+        self.last_voters_by_node: dict[int, tuple[NodeId, ...]] = {}
         self.minority_detected_at: dict[tuple[int, int], int] = {}
         #: For nodes that have resumed serving, when the full rejoin delay would end.
         self.rejoin_delay_ends_at: dict[tuple[int, int], int] = {}
@@ -40,19 +40,19 @@ class MinorityPrimaryChecker(Checker):
         if not state.is_ok and not state.has_quorum:
             self.minority_detected_at[process.index, process.boot_count] = self.now
         if not state.myself.slot_mask or self.world.reaches_quorum(process):
-            self.since.pop(process.index, None)
+            self.in_minority_since.pop(process.index, None)
             return
         voters = tuple(state.voters)
-        if self.voters.get(process.index) != voters:
+        if self.last_voters_by_node.get(process.index) != voters:
             # The voters have changed, so the node may have been in a majority in between.
-            self.voters[process.index] = voters
-            self.since[process.index] = self.now
-        self.since.setdefault(process.index, self.now)
+            self.last_voters_by_node[process.index] = voters
+            self.in_minority_since[process.index] = self.now
+        self.in_minority_since.setdefault(process.index, self.now)
 
     def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
         """Record that a node resumed serving or that a replica was elected."""
         if isinstance(event, VotesAsked):
-            if process.core.state.manual is not None:
+            if process.core.state.manual_failover is not None:
                 self.manual_elections.add((process.index, event.epoch))
         elif isinstance(event, ElectionWon):
             if (process.index, event.epoch) not in self.manual_elections:
@@ -81,16 +81,16 @@ class MinorityPrimaryChecker(Checker):
                 early_ms = until - self.now
                 self.fail(f"{process.name} serves {early_ms} ms too early: epoch {epoch} was won")
 
-    def on_write(self, write: "Write") -> None:
+    def on_write(self, write: "AcknowledgedWrite") -> None:
         """Check that the node that acknowledged the write hasn't been cut off for too long."""
-        process = self.world.processes[write.by]
-        since = self.since.get(write.by)
+        process = self.world.processes[write.node_index]
+        since = self.in_minority_since.get(write.node_index)
         if since is None or self.world.reaches_quorum(process):
             # The node may have regained a majority since the last tick.
             return
         since = max(since, process.up_since)
         timeout_ms = process.config.node_timeout_ms
         slow_ms = max(self.world.network.extra_delay_ms.values(), default=0)
-        limit_ms = timeout_ms * 3 // 2 + 500 + 2 * (self.world.max_delay_ms + slow_ms)
+        limit_ms = timeout_ms * 3 // 2 + 500 + 2 * (self.world.max_packet_delay_ms + slow_ms)
         if self.now - since > limit_ms:
             self.fail(f"{process.name} serves writes {self.now - since} ms after it was cut off")

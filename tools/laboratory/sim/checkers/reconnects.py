@@ -23,15 +23,15 @@ class ReconnectRateChecker(Checker):
 
     def __init__(self, world: "World") -> None:
         super().__init__(world)
-        self.attempts: dict[tuple[int, int, NodeId], list[int]] = {}
+        self.attempt_times: dict[tuple[int, int, NodeId], list[int]] = {}
 
     def after_message(self, process: "Process", link_id: LinkId, message: Message) -> None:
         """Reset the count, since the sender is alive."""
-        if self.attempts and message.header is not None:
-            self.attempts.pop((process.index, process.boot_count, message.header.sender), None)
+        if self.attempt_times and message.header is not None:
+            self.attempt_times.pop((process.index, process.boot_count, message.header.sender), None)
 
     def on_outputs(self, process: "Process", outputs: Outputs) -> None:
-        for link_action in outputs.links:
+        for link_action in outputs.link_actions:
             if isinstance(link_action, Connect):
                 self.on_connect(process, link_action.node_id)
 
@@ -39,9 +39,9 @@ class ReconnectRateChecker(Checker):
         """Record a connection attempt and check the rate."""
         window_ms = WINDOW_IN_NODE_TIMEOUTS * process.config.node_timeout_ms
         key = (process.index, process.boot_count, node_id)
-        recent = [at for at in self.attempts.get(key, []) if self.now - at < window_ms]
+        recent = [at for at in self.attempt_times.get(key, []) if self.now - at < window_ms]
         recent.append(self.now)
-        self.attempts[key] = recent
+        self.attempt_times[key] = recent
         if len(recent) > MAX_ATTEMPTS:
             name = self.world.name_of(node_id)
             self.fail(f"{process.name} connected to {name} {len(recent)} times in {window_ms} ms")

@@ -16,11 +16,11 @@ class VoteRefusalChecker(Checker):
     """Checks every refused vote."""
 
     name: ClassVar[str] = "refusals"
-    events: ClassVar[tuple[type, ...]] = (VoteRefused,)
+    event_types: ClassVar[tuple[type, ...]] = (VoteRefused,)
 
     def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
         if not isinstance(event, VoteRefused) or event.reason is not VoteRefusal.STALE_SLOTS:
             return
-        if not any(isinstance(send.message, Update) for send in outputs.send):
+        if not any(isinstance(send.message, Update) for send in outputs.packets_to_send):
             name = self.world.name_of(event.to)
             self.fail(f"{process.name} refuses {name} for its stale view, but does not correct it")

@@ -30,10 +30,10 @@ class SlotClaimChecker(Checker):
         #: The last verified view of each owner. A large cluster would recheck it a million times.
         self.verified_views: dict[NodeId, tuple[int, int]] = {}
 
-    def on_built(self) -> None:
+    def on_world_built(self) -> None:
         """Record the claims in the initial nodes.conf files."""
         for process in self.world.processes:
-            stored = process.disk.durable.myself
+            stored = process.disk.synced_content.myself
             self.claimed_slots[stored.node_id, stored.config_epoch] = bitmap_to_mask(stored.slots)
 
     def record_claims(self, process: "Process") -> None:
@@ -50,9 +50,9 @@ class SlotClaimChecker(Checker):
         self.record_claims(process)
         header = message.header
         if header is not None:
-            node = process.core.state.owners.get(header.sender)
+            node = process.core.state.slot_owners.get(header.sender)
             if node is not None:
-                self.check(process, node)
+                self.check_view_of_owner(process, node)
 
     def on_tick(self, process: "Process") -> None:
         """Record the process's claims. Operator commands also trigger this hook."""
@@ -60,11 +60,11 @@ class SlotClaimChecker(Checker):
 
     def on_outputs(self, process: "Process", outputs: Outputs) -> None:
         """Check the entire view if it has changed, and any outgoing UPDATE messages."""
-        if outputs.save is not None:
+        if outputs.state_to_save is not None:
             self.record_claims(process)
-            for node in process.core.state.owners.values():
-                self.check(process, node)
-        for send in outputs.send:
+            for node in process.core.state.slot_owners.values():
+                self.check_view_of_owner(process, node)
+        for send in outputs.packets_to_send:
             message = send.message
             if isinstance(message, Update):
                 self.check_was_claimed(
@@ -74,7 +74,7 @@ class SlotClaimChecker(Checker):
                     bitmap_to_mask(message.slots),
                 )
 
-    def check(self, process: "Process", node: Node) -> None:
+    def check_view_of_owner(self, process: "Process", node: Node) -> None:
         """Check the process's view of a slot owner."""
         if node is process.myself:
             return

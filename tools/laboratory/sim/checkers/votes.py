@@ -16,51 +16,51 @@ class VoteChecker(Checker):
     """Tracks every vote that was granted."""
 
     name: ClassVar[str] = "votes"
-    events: ClassVar[tuple[type, ...]] = (VoteGranted, VoteReceived, ElectionWon)
+    event_types: ClassVar[tuple[type, ...]] = (VoteGranted, VoteReceived, ElectionWon)
 
     def __init__(self, world: "World") -> None:
         super().__init__(world)
         #: The candidate that received the vote, keyed by (voter, epoch).
-        self.granted: dict[tuple[NodeId, int], NodeId] = {}
+        self.granted_votes: dict[tuple[NodeId, int], NodeId] = {}
         #: (winner, epoch) pairs. Standing for election counts as voting for oneself.
-        self.won: set[tuple[NodeId, int]] = set()
+        self.won_elections: set[tuple[NodeId, int]] = set()
 
     def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
         if isinstance(event, VoteGranted):
-            self.on_granted(process, event)
+            self.check_granted_vote(process, event)
         elif isinstance(event, VoteReceived):
             election = process.core.state.election
             epoch = None if election is None else election.epoch
             # The last vote may have ended the election within the step.
-            if epoch is not None and self.granted.get((event.by, epoch)) != process.node_id:
+            if epoch is not None and self.granted_votes.get((event.by, epoch)) != process.node_id:
                 voter = self.world.name_of(event.by)
                 self.fail(f"{process.name} counts a vote of {voter} not given in epoch {epoch}")
         elif isinstance(event, ElectionWon):
-            self.on_won(process, event)
+            self.check_winner_votes(process, event)
 
-    def on_granted(self, process: "Process", event: VoteGranted) -> None:
+    def check_granted_vote(self, process: "Process", event: VoteGranted) -> None:
         """Check that the node is a voter and hasn't already used its vote in this epoch."""
         key = (process.node_id, event.epoch)
-        if key in self.granted:
-            first, second = map(self.world.name_of, (self.granted[key], event.to))
+        if key in self.granted_votes:
+            first, second = map(self.world.name_of, (self.granted_votes[key], event.to))
             self.fail(f"{process.name} voted twice in epoch {event.epoch}: {first}, {second}")
-        self.granted[key] = event.to
-        if key in self.won:
+        self.granted_votes[key] = event.to
+        if key in self.won_elections:
             self.fail(f"{process.name} voted in epoch {event.epoch}, which it had won itself")
         if not process.core.state.is_voter(process.myself):
             self.fail(f"{process.name} voted, but is no voter")
 
-    def on_won(self, process: "Process", event: ElectionWon) -> None:
+    def check_winner_votes(self, process: "Process", event: ElectionWon) -> None:
         """Check that the winner received enough votes."""
-        self.won.add((process.node_id, event.epoch))
+        self.won_elections.add((process.node_id, event.epoch))
         votes = sum(
             epoch == event.epoch and candidate == process.node_id
-            for (_, epoch), candidate in self.granted.items()
+            for (_, epoch), candidate in self.granted_votes.items()
         )
         # The winner has already replaced its former primary, so the number of voters is unchanged.
         state = process.core.state
         needed = state.quorum
-        if len(state.voters) > len(state.owners):
+        if len(state.voters) > len(state.slot_owners):
             # If replicas are voters, each candidate also votes for itself.
             votes += 1
         if votes < needed:

@@ -16,7 +16,7 @@ class ElectionWinnerChecker(Checker):
     """Tracks the winner of each epoch."""
 
     name: ClassVar[str] = "winners"
-    events: ClassVar[tuple[type, ...]] = (ElectionWon,)
+    event_types: ClassVar[tuple[type, ...]] = (ElectionWon,)
 
     def __init__(self, world: "World") -> None:
         super().__init__(world)

@@ -1,4 +1,4 @@
-"""Known bugs that the simulator must detect (see `hunts`)."""
+"""Known bugs that the simulator must detect (see `bug_searches`)."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
@@ -57,7 +57,7 @@ def drop_promise_on_restart(replace: PatchFunction) -> None:
     start = core.Member.start
 
     def start_unbound(member: core.Member, now: int) -> object:
-        member.state.bound_until = now
+        member.state.promise_expires_at = now
         return start(member, now)
 
     replace(start, start_unbound, only_in=core.Member)
@@ -101,7 +101,7 @@ def count_live_members(replace: PatchFunction) -> None:
         reached = sorted([own, *map(value_of, known)], reverse=True)
         return reached[len(reached) // 2]
 
-    replace(leader.quorum_value, quorum_value)
+    replace(leader.value_reached_by_quorum, quorum_value)
 
 
 def ack_before_log_write(replace: PatchFunction) -> None:
@@ -125,7 +125,7 @@ def delete_log_before_full_sync(replace: PatchFunction) -> None:
     def delete(turn: MemberTurn, *, copies_all: bool) -> None:
         attach(turn, copies_all=copies_all)
         if copies_all:
-            turn.state.is_incomplete = turn.must_save = True
+            turn.state.is_log_incomplete = turn.must_save = True
 
     replace(attach, delete)
 
@@ -148,9 +148,9 @@ def two_member_changes(replace: PatchFunction) -> None:
     def is_settled(turn: MemberTurn) -> bool:
         primary_state = turn.state.primary_state
         return (
-            turn.append is None
+            turn.record_to_append is None
             and primary_state is not None
-            and primary_state.opened_at is not None
+            and primary_state.term_start_offset is not None
         )
 
     replace(leader.is_config_committed, is_settled, only_in=membership_changes)
@@ -182,7 +182,7 @@ def check_lease_first(replace: PatchFunction) -> None:
 def answer_dirty_reads(replace: PatchFunction) -> None:
     """Answer reads without waiting for the writes that they expose to be committed."""
 
-    def awaited(writes: replies.LastWrites, key_hashes: Iterable[int]) -> int:
+    def awaited(writes: replies.LastWriteOffsets, key_hashes: Iterable[int]) -> int:
         return 0
 
     replace(replies.required_commit_offset, awaited, only_in=node)

@@ -1,4 +1,4 @@
-"""Faults and operator actions for durable shards. `swarm.FAULTS` lists the kinds.
+"""Faults and operator actions for durable shards. `swarm.FAULT_DESCRIPTIONS` lists the kinds.
 
 Each fault ends after a random time, or when `World.heal` is called.
 """
@@ -20,12 +20,13 @@ class DurableFaultInjector:
         self.world = world
         self.rng = random.Random(f"faults {world.options.seed}")
         self.ends_at = 0
-        #: With `patience_ms`, no fault is injected before this time, so the cluster can recover.
+        #: With `reply_deadline_ms`, no fault is injected before this time, so the cluster can
+        #: recover.
         self.no_faults_until = 0
-        self.kinds = [
+        self.fault_methods = [
             getattr(self, f"do_{kind.replace('-', '_')}") for kind in world.options.faults
         ]
-        self.log: list[tuple[int, str]] = []
+        self.fault_log: list[tuple[int, str]] = []
         if "double-kill" in world.options.faults:
             world.on_elected = self._maybe_kill_new_primary
 
@@ -41,13 +42,13 @@ class DurableFaultInjector:
         self.world.queue.push(when, self._inject_random_fault, None, None)
 
     def _inject_random_fault(self, unused_first: None, unused_second: None) -> None:
-        if self.world.queue.now < self.ends_at and self.kinds:
+        if self.world.queue.now < self.ends_at and self.fault_methods:
             if self.world.queue.now >= self.no_faults_until:
-                self.rng.choice(self.kinds)()
+                self.rng.choice(self.fault_methods)()
             self._schedule_next_fault()
 
     def _log_and_schedule_undo(self, description: str, undo: Callable[[], None]) -> None:
-        self.log.append((self.world.queue.now, description))
+        self.fault_log.append((self.world.queue.now, description))
 
         def end(unused_first: None, unused_second: None) -> None:
             if self.world.queue.now < self.ends_at:
@@ -55,8 +56,8 @@ class DurableFaultInjector:
 
         options = self.world.options
         length_ms = 1 + self.rng.randrange(2 * options.fault_length_ms)
-        if options.patience_ms:
-            self.no_faults_until = self.world.queue.now + length_ms + options.patience_ms
+        if options.reply_deadline_ms:
+            self.no_faults_until = self.world.queue.now + length_ms + options.reply_deadline_ms
         self.world.queue.push(self.world.queue.now + length_ms, end, None, None)
 
     def _random_node(self) -> Node:
@@ -100,7 +101,7 @@ class DurableFaultInjector:
         def start(unused_first: None, unused_second: None) -> None:
             self.world.restart(node)
 
-        self.log.append((self.world.queue.now, f"restart {node.name}"))
+        self.fault_log.append((self.world.queue.now, f"restart {node.name}"))
         self.world.queue.push(self.world.queue.now + self.rng.randrange(1, 50), start, None, None)
 
     def do_stop(self) -> None:
@@ -187,22 +188,22 @@ class DurableFaultInjector:
 
     # ---- operators -----------------------------------------------------------------------------
 
-    def _maybe_primary(self) -> Node | None:
+    def _random_primary(self) -> Node | None:
         primaries = [node for node in self.world.nodes if node.is_primary and node.is_responsive]
         return self.rng.choice(primaries) if primaries else None
 
     def do_resign(self) -> None:
         """Ask a primary to hand over to another member."""
-        node = self._maybe_primary()
+        node = self._random_primary()
         if node is None or node.member is None:
             return
-        successor = self.rng.choice(node.member.state.history[-1].config.members)
+        successor = self.rng.choice(node.member.state.config_history[-1].config.members)
         if successor != node.name:
             self._retry_until_accepted(
-                node, f"resign for {successor}", lambda: self._resign(node, successor)
+                node, f"resign for {successor}", lambda: self._transfer_leadership(node, successor)
             )
 
-    def _resign(self, node: Node, successor: str) -> bool:
+    def _transfer_leadership(self, node: Node, successor: str) -> bool:
         assert node.member is not None
         has_resigned, outputs = node.member.transfer_leadership_to(successor, node.now)
         node.apply_outputs(outputs)
@@ -210,7 +211,7 @@ class DurableFaultInjector:
 
     def do_membership(self) -> None:
         """Change a shard's members or its witness."""
-        node = self._maybe_primary()
+        node = self._random_primary()
         if node is None or node.member is None:
             return
         change = self._random_membership_change(node)
@@ -221,7 +222,7 @@ class DurableFaultInjector:
     def _random_membership_change(self, node: Node) -> ShardChange:
         rng, world = self.rng, self.world
         assert node.member is not None
-        config = node.member.state.history[-1].config
+        config = node.member.state.config_history[-1].config
         insiders = [each.name for each in world.nodes_of(node.shard_id)]
         outsiders = [each.name for each in world.nodes if each.name not in insiders]
         dead = [name for name in config.members if not world.node(name).is_responsive]
@@ -240,7 +241,7 @@ class DurableFaultInjector:
             return False  # A careful operator waits: two members need each other.
         if isinstance(change, AddMember) and self.world.node(change.node_id).lost_power:
             return False  # Its log will be incomplete, which could break the quorum.
-        refusal, outputs = node.member.apply_change(change, node.now)
+        refusal, outputs = node.member.apply_config_change(change, node.now)
         node.apply_outputs(outputs)
         return refusal is None
 
@@ -251,7 +252,7 @@ class DurableFaultInjector:
         if not node.is_primary or not node.is_responsive or times == 0:
             return
         if action():
-            self.log.append((self.world.queue.now, f"{node.name}: {description}"))
+            self.fault_log.append((self.world.queue.now, f"{node.name}: {description}"))
             return
         when = self.world.queue.now + 50
         self.world.queue.push(
@@ -263,14 +264,14 @@ class DurableFaultInjector:
 
     def do_move_slots(self) -> None:
         """Move slots to another shard."""
-        source = self._maybe_primary()
-        shards = [shard for shard in self.world.shards if source and shard != source.shard_id]
+        source = self._random_primary()
+        shards = [shard for shard in self.world.shard_ids if source and shard != source.shard_id]
         if source is not None and shards:
             target = self.rng.choice(shards)
-            keys = [key for key in self.world.keys if source.serves(key)]
+            keys = [key for key in self.world.keys if source.serves_key(key)]
             moved = self.rng.sample(keys, self.rng.randrange(len(keys) + 1))
             if moved:
-                self.log.append((self.world.queue.now, f"move {moved} to {target}"))
+                self.fault_log.append((self.world.queue.now, f"move {moved} to {target}"))
                 migrate_slots(
                     self.world, source, target, moved, drops_imported_keys=self.rng.random() < 0.1
                 )

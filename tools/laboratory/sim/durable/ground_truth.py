@@ -20,33 +20,33 @@ class GroundTruth:
     """A record of all committed entries and observed values."""
 
     def __init__(self) -> None:
-        #: The committed log of each shard. `entries` holds the entry at each position.
-        self.committed: dict[str, list[Entry]] = {}
+        #: The committed log of each shard. `entry_by_position` holds the entry at each position.
+        self.committed_logs: dict[str, list[Entry]] = {}
         #: The term in which each of those entries was committed.
-        self.terms: dict[str, list[int]] = {}
-        self.entries: dict[tuple[str, int, int], Entry] = {}
-        self.primaries: dict[tuple[str, int], str] = {}
-        #: The longest value of each key. `observed_lengths` records when each length was first
-        #: observed.
+        self.commit_terms: dict[str, list[int]] = {}
+        self.entry_by_position: dict[tuple[str, int, int], Entry] = {}
+        self.primary_by_shard_and_term: dict[tuple[str, int], str] = {}
+        #: The longest value of each key. `length_first_seen_times` records when each length was
+        #: first observed.
         self.longest_values: dict[int, Value] = {}
-        self.observed_lengths: dict[int, tuple[list[int], list[int]]] = {}
+        self.length_first_seen_times: dict[int, tuple[list[int], list[int]]] = {}
 
     # ---- logs ----------------------------------------------------------------------------------
 
     def check_new_primary(self, node: Node, term: int) -> None:
         """Check a node that has just won an election."""
-        other = self.primaries.setdefault((node.shard_id, term), node.name)
+        other = self.primary_by_shard_and_term.setdefault((node.shard_id, term), node.name)
         if other != node.name:
             raise Violation("one", f"{other} and {node.name} are both the primary of term {term}")
-        committed = self.committed.get(node.shard_id, [])
+        committed = self.committed_logs.get(node.shard_id, [])
         # Delayed votes can still elect a primary for an old term, but it won't commit anything.
-        until = bisect_left(self.terms.get(node.shard_id, []), term)
+        until = bisect_left(self.commit_terms.get(node.shard_id, []), term)
         for offset, entry in enumerate(committed[:until]):
             if offset >= len(node.log) or node.log[offset] is not entry:
                 text = f"{node.name} is the primary of term {term}, but lacks {entry} at {offset}"
                 raise Violation("complete", text)
 
-    def on_log(self, node: Node, begin: int) -> None:
+    def check_appended_entries(self, node: Node, begin: int) -> None:
         """Check that newly appended entries match those of other nodes at the same positions."""
         term = 0
         for offset in range(begin, 0, -1):
@@ -57,7 +57,7 @@ class GroundTruth:
             entry = node.log[offset]
             if isinstance(entry, ShardRecordEntry):
                 term = entry.config.version.term
-            if self.entries.setdefault((node.shard_id, term, offset), entry) is not entry:
+            if self.entry_by_position.setdefault((node.shard_id, term, offset), entry) is not entry:
                 text = (
                     f"the log entry of {node.name} at offset {offset} in term {term} "
                     "differs from the entry on other nodes"
@@ -67,10 +67,10 @@ class GroundTruth:
     def on_commit(self, node: Node) -> None:
         """Record a primary's newly committed entries, or check them against the known ones."""
         assert node.member is not None
-        until = node.member.committed
-        known = self.committed.setdefault(node.shard_id, [])
+        until = node.member.commit_offset
+        known = self.committed_logs.setdefault(node.shard_id, [])
         if until > len(known):
-            terms = self.terms.setdefault(node.shard_id, [])
+            terms = self.commit_terms.setdefault(node.shard_id, [])
             terms.extend([node.member.state.term] * (until - len(known)))
             known.extend(node.log[len(known) : until])
         elif until and node.log[until - 1] is not known[until - 1]:
@@ -78,14 +78,16 @@ class GroundTruth:
 
     # ---- replies -------------------------------------------------------------------------------
 
-    def on_answer(self, request: Request, value: Value, sent_at: int, now: int) -> None:
+    def check_reply_linearizable(
+        self, request: Request, value: Value, sent_at: int, now: int
+    ) -> None:
         """Check that a reply is linearizable."""
         key, longest = request.key, self.longest_values.get(request.key, ())
         common = min(len(value), len(longest))
         if value[:common] != longest[:common]:
             lost = next(old for old, new in zip(longest, value, strict=False) if old != new)
             raise Violation("fresh", f"key {key} lacks {lost}, which a reply has shown")
-        times, lengths = self.observed_lengths.setdefault(key, ([], []))
+        times, lengths = self.length_first_seen_times.setdefault(key, ([], []))
         before = bisect_left(times, sent_at)
         if before and len(value) < lengths[before - 1]:
             lost = longest[len(value)]
@@ -99,14 +101,17 @@ class GroundTruth:
 
     def check_single_owner(self, nodes: list[Node], key: int) -> None:
         """Check that at most one node could answer for a key right now."""
-        owners = [node.name for node in nodes if can_reply(node, key)]
+        owners = [node.name for node in nodes if can_serve_key(node, key)]
         if len(owners) > 1:
             raise Violation("owner", f"{' and '.join(owners)} both answer for key {key}")
 
 
-def can_reply(node: Node, key: int) -> bool:
+def can_serve_key(node: Node, key: int) -> bool:
     """Return whether a node could send a reply for a key right now."""
     member = node.member
-    if not node.is_primary or member is None or not node.serves(key):
+    if not node.is_primary or member is None or not node.serves_key(key):
         return False
-    return member.has_lease(node.now) and member.committed >= member.state.history[-1].end
+    return (
+        member.has_lease(node.now)
+        and member.commit_offset >= member.state.config_history[-1].end_offset
+    )

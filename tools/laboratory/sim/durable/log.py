@@ -9,8 +9,8 @@ from typing import TypeAlias
 
 from attrs import Factory, define, frozen
 
-from .....gossip.durable.encoding import encode_record, parse_record
-from .....gossip.durable.records import ConfigEntry, History, ShardConfig
+from .....gossip.durable.encoding import encode_shard_config, parse_shard_config
+from .....gossip.durable.records import ConfigEntry, ConfigHistory, ShardConfig
 
 Value: TypeAlias = tuple[int, ...]
 
@@ -20,7 +20,7 @@ class Write:
     """Appends a number to a key. Key N is the only key in slot N."""
 
     key: int
-    number: int
+    appended_number: int
 
 
 @frozen(eq=False)
@@ -32,7 +32,7 @@ class NoOpEntry:
 class ImportedKeys:
     """Keys copied from another shard ahead of a handover. Clients can't see them yet."""
 
-    copy_id: str
+    import_id: str
     values: tuple[tuple[int, Value], ...]
 
 
@@ -50,7 +50,7 @@ class ShardRecordEntry:
 
 def round_trip_shard_record(config: ShardConfig) -> ShardRecordEntry:
     """Return a shard record as a replica would parse it from the replication stream."""
-    return ShardRecordEntry(parse_record(encode_record(config)))
+    return ShardRecordEntry(parse_shard_config(encode_shard_config(config)))
 
 
 Entry: TypeAlias = Write | NoOpEntry | ImportedKeys | FlushImportedKeys | ShardRecordEntry
@@ -61,24 +61,24 @@ class ShardData:
     """The state that results from applying a log."""
 
     values: dict[int, Value] = Factory(dict)
-    copies: dict[str, tuple[tuple[int, Value], ...]] = Factory(dict)
+    pending_imports: dict[str, tuple[tuple[int, Value], ...]] = Factory(dict)
 
     def apply(self, entry: Entry) -> None:
         """Apply a log entry."""
         match entry:
             case Write():
-                self.values[entry.key] = (*self.values.get(entry.key, ()), entry.number)
+                self.values[entry.key] = (*self.values.get(entry.key, ()), entry.appended_number)
             case ImportedKeys():
-                self.copies[entry.copy_id] = entry.values
+                self.pending_imports[entry.import_id] = entry.values
             case FlushImportedKeys():
-                self.copies.clear()
+                self.pending_imports.clear()
             case ShardRecordEntry():
-                self._apply_record(entry.config)
+                self._apply_shard_record(entry.config)
 
-    def _apply_record(self, config: ShardConfig) -> None:
-        for receipt in config.receipts:
-            self.values.update(self.copies.pop(receipt.copy_id, ()))
-        kept = config.retained_slots
+    def _apply_shard_record(self, config: ShardConfig) -> None:
+        for receipt in config.handover_receipts:
+            self.values.update(self.pending_imports.pop(receipt.key_copy_id, ()))
+        kept = config.slots_with_retained_keys
         self.values = {key: value for key, value in self.values.items() if kept >> key & 1}
 
 
@@ -90,7 +90,7 @@ def replay_log(log: Iterable[Entry]) -> ShardData:
     return data
 
 
-def config_entries_in(entries: Iterable[Entry], first_offset: int) -> History:
+def config_entries_in(entries: Iterable[Entry], first_offset: int) -> ConfigHistory:
     """Return the shard records in `entries`, the first of which is at offset `first_offset`."""
     return tuple(
         ConfigEntry(offset, offset + 1, entry.config)

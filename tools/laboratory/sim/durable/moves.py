@@ -22,22 +22,22 @@ class _SlotMigration:
     def __init__(self, world: World, source: Node, target: str, keys: Sequence[int]) -> None:
         assert source.member is not None
         self.world, self.source, self.target = world, source, target
-        self.slots = sum(1 << key for key in keys)
+        self.slot_mask = sum(1 << key for key in keys)
         self.boot, self.primary_state = source.boot_count, source.member.state.primary_state
-        self.ends_at = world.queue.now + MIGRATION_TIMEOUT_MS
+        self.deadline = world.queue.now + MIGRATION_TIMEOUT_MS
         world.last_written_number += 1
-        self.copy_id = f"copy-{world.last_written_number}"
-        source.paused_slots |= self.slots
+        self.import_id = f"copy-{world.last_written_number}"
+        source.paused_slots |= self.slot_mask
         values = tuple((key, source.data.values.get(key, ())) for key in keys)
-        self.copy = ImportedKeys(self.copy_id, values)
+        self.import_entry = ImportedKeys(self.import_id, values)
 
-    def schedule(self, action: "str") -> None:
+    def schedule_step(self, action: "str") -> None:
         """Schedule the method named `action` after one message delay."""
         self.world.queue.push(self.world.queue.now + MESSAGE_DELAY_MS, self._run_step, action, None)
 
     def _run_step(self, action: str, unused_first: None) -> None:
-        if not self.is_source_still_primary or self.world.queue.now > self.ends_at:
-            self.give_up()
+        if not self.is_source_still_primary or self.world.queue.now > self.deadline:
+            self.abort()
         else:
             getattr(self, action)()
 
@@ -51,23 +51,23 @@ class _SlotMigration:
             and member.state.primary_state is self.primary_state
         )
 
-    def give_up(self) -> None:
+    def abort(self) -> None:
         """Abort the migration and unpause the slots, unless the source has restarted."""
         if self.source.boot_count == self.boot:
-            self.source.paused_slots &= ~self.slots
+            self.source.paused_slots &= ~self.slot_mask
 
     def copy_keys(self) -> None:
         """Append the copied keys to the log of the target's primary."""
         for node in self.world.nodes_of(self.target):
             if node.is_primary and node.is_responsive:
-                node.append(self.copy)
+                node.append(self.import_entry)
                 self.target_primary, self.import_end_offset = node, len(node.log)
                 self.term = node.member.state.term if node.member else 0
-                self.schedule("wait")
+                self.schedule_step("wait")
                 return
-        self.schedule("copy_keys")
+        self.schedule_step("copy_keys")
 
-    def wait(self) -> None:
+    def wait_for_import_commit(self) -> None:
         """Wait until the target has committed the copy."""
         member = self.target_primary.member
         if (
@@ -75,22 +75,24 @@ class _SlotMigration:
             or member.state.term != self.term
             or not self.target_primary.is_responsive
         ):
-            self.give_up()
-        elif member.committed >= self.import_end_offset:
-            self.schedule("give")
+            self.abort()
+        elif member.commit_offset >= self.import_end_offset:
+            self.schedule_step("give")
         else:
-            self.schedule("wait")
+            self.schedule_step("wait")
 
-    def give(self) -> None:
+    def hand_over_slots(self) -> None:
         """Hand the slots over to the target."""
         source = self.source
         assert source.member is not None
-        refusal, outputs = source.member.give(self.slots, self.target, self.copy_id, source.now)
+        refusal, outputs = source.member.hand_over_slots(
+            self.slot_mask, self.target, self.import_id, source.now
+        )
         source.apply_outputs(outputs)
         if refusal is None:
-            source.paused_slots &= ~self.slots
+            source.paused_slots &= ~self.slot_mask
         else:
-            self.schedule("give")
+            self.schedule_step("give")
 
 
 def migrate_slots(
@@ -100,7 +102,7 @@ def migrate_slots(
 
     With `drops_imported_keys`, the target drops its imported keys midway.
     """
-    _SlotMigration(world, source, target, keys).schedule("copy_keys")
+    _SlotMigration(world, source, target, keys).schedule_step("copy_keys")
     if drops_imported_keys:
 
         def forget(unused_first: None, unused_second: None) -> None:

@@ -35,7 +35,7 @@ from .log import (
     replay_log,
     round_trip_shard_record,
 )
-from .replies import HeldReplies, LastWrites, required_commit_offset
+from .replies import HeldReplies, LastWriteOffsets, required_commit_offset
 from .swarm import Options
 
 TICK_MS: Final = 50
@@ -49,12 +49,14 @@ CLIENT_LINK_ID: Final = 0
 
 @frozen(eq=False)
 class Request:
-    """A request to append `number` to a key, or to read the key if `number` is None."""
+    """A request to append `number_to_append` to a key, or to read the key if `number_to_append` is
+    None.
+    """
 
     client: int
-    serial: int
+    request_id: int
     key: int
-    number: int | None
+    number_to_append: int | None
 
 
 ClientReply: TypeAlias = tuple[Request, Value | None]
@@ -70,10 +72,10 @@ class Envelope:
 
 
 @frozen(eq=False)
-class Entries:
+class LogEntriesMessage:
     """A range of log entries."""
 
-    begin: int
+    start_offset: int
     entries: tuple[Entry, ...]
 
 
@@ -98,13 +100,13 @@ class World(Protocol):
     def on_event(self, node: "Node", event: Event) -> None:
         """Handle an event that a member emitted."""
 
-    def on_log(self, node: "Node", begin: int) -> None:
+    def on_log_appended(self, node: "Node", begin: int) -> None:
         """Handle entries that were appended to a node's log, starting at offset `begin`."""
 
     def on_commit(self, node: "Node") -> None:
         """Handle a possible advance of a primary's commit offset."""
 
-    def on_answer(self, node: "Node", answer: ClientReply) -> None:
+    def on_reply(self, node: "Node", answer: ClientReply) -> None:
         """Deliver a reply. A value of None means that the request was rejected."""
 
     def close_clients(self, clients: set[int]) -> None:
@@ -121,9 +123,9 @@ class Node(Peer):
         self.hard_state_fields = encode_hard_state(HardState())
         self.nodes_conf: dict[str, list[str]] = {}
         self.log: list[Entry] = []
-        self.written = self.synced_offset = self.next_synced_offset = 0
+        self.written_offset = self.synced_offset = self.next_synced_offset = 0
         #: False for a node that has no log and only acts as a witness.
-        self.has_data = True
+        self.stores_data = True
         self.lost_power = False
         self.disk_delay_ms = 0
         self.rng = random.Random(f"{world.options.seed} {name}")
@@ -143,7 +145,7 @@ class Node(Peer):
     def has_all_acked_entries(self) -> bool:
         """Whether the node still has every entry that it has acknowledged."""
         member = self.member
-        return member is not None and not member.state.is_incomplete and not self.lost_power
+        return member is not None and not member.state.is_log_incomplete and not self.lost_power
 
     @property
     def members(self) -> tuple[str, ...]:
@@ -161,7 +163,7 @@ class Node(Peer):
 
     def start(self) -> None:
         """Start the process from the state on disk."""
-        self.begin()
+        self.start_offset()
         self.witness_states = {
             shard: parse_witness_state(fields) for shard, fields in self.nodes_conf.items()
         }
@@ -174,13 +176,13 @@ class Node(Peer):
         #: When each replica's full sync finishes.
         self.full_sync_ends_at: dict[str, int] = {}
         self.replies: HeldReplies[ClientReply] = HeldReplies()
-        self.writes = LastWrites(self.world.options.table_size)
+        self.writes = LastWriteOffsets(self.world.options.last_writes_table_size)
         self.paused_slots = 0
         self.is_flushing = False
         self.full_sync_entries: list[Entry] = []
-        del self.log[self.written :]
+        del self.log[self.written_offset :]
         self.data = replay_log(self.log)
-        if self.has_data:
+        if self.stores_data:
             self.member = Member(
                 self.name,
                 self.shard_id,
@@ -209,46 +211,46 @@ class Node(Peer):
         if now % FSYNC_INTERVAL_MS < TICK_MS:
             self.synced_offset, self.next_synced_offset = (
                 max(self.synced_offset, self.next_synced_offset),
-                self.written,
+                self.written_offset,
             )
         if (
-            self.primary_link_id in self.connecting
+            self.primary_link_id in self.queued_while_connecting
             and now - self.connect_started_at > PRIMARY_CONNECT_TIMEOUT_MS
         ):
             self.world.network.close(self, self.primary_link_id)
-            self.handle_event(inputs.LinkFailed(self.primary_link_id))
+            self.handle_event(inputs.ConnectFailed(self.primary_link_id))
         self.apply_outputs(self.member.tick(self.now))
         self._stream_to_replicas()
-        self.end_pass()
+        self.offsets_at_pass_end()
 
     def crash(self, *, power_loss: bool) -> None:
         """Kill the process. With `power_loss`, the unsynced tail of the log may be lost."""
         if power_loss:
             self.lost_power = True
-            self.written = self.synced_offset + self.rng.randrange(
-                self.written - self.synced_offset + 1
+            self.written_offset = self.synced_offset + self.rng.randrange(
+                self.written_offset - self.synced_offset + 1
             )
-            self.synced_offset = self.next_synced_offset = self.written
+            self.synced_offset = self.next_synced_offset = self.written_offset
         self.world.network.kill(self, power_loss=power_loss)
 
-    def has_all_migrated_keys(self, copy_id: str) -> bool:
+    def has_finished_full_sync(self, copy_id: str) -> bool:
         """Return whether the log contains the imported keys with this copy ID."""
-        return copy_id in self.data.copies
+        return copy_id in self.data.pending_imports
 
     # ---- the log -------------------------------------------------------------------------------
 
     def append(self, *entries: Entry) -> None:
         """Append entries to the log as the primary."""
         begin = len(self.log)
-        self._extend(entries)
+        self._extend_log(entries)
         assert self.member is not None
         self.apply_outputs(
             self.member.on_log_appended(len(self.log), config_entries_in(entries, begin), self.now)
         )
         self._stream_to_replicas()
-        self._flush()
+        self._start_log_flush()
 
-    def _extend(self, entries: Iterable[Entry]) -> None:
+    def _extend_log(self, entries: Iterable[Entry]) -> None:
         begin = len(self.log)
         for entry in entries:
             self.log.append(entry)
@@ -257,48 +259,48 @@ class Node(Peer):
                 self.writes.record(entry.key, len(self.log))
             elif not isinstance(entry, NoOpEntry):
                 self.writes.all_keys_offset = len(self.log)
-        self.world.on_log(self, begin)
+        self.world.on_log_appended(self, begin)
 
     def _stream_to_replicas(self) -> None:
         for name, (link_id, sent) in self.replicas.items():
             if sent < len(self.log) and self.full_sync_ends_at.get(name, 0) <= self.world.queue.now:
-                chunk = self.world.options.chunk
+                chunk = self.world.options.entries_per_message
                 for begin in range(sent, len(self.log), chunk):
-                    message: Any = Entries(begin, tuple(self.log[begin : begin + chunk]))
+                    message: Any = LogEntriesMessage(begin, tuple(self.log[begin : begin + chunk]))
                     self.world.network.send(self, link_id, message)
                 self.replicas[name] = link_id, len(self.log)
 
-    def _flush(self) -> None:
+    def _start_log_flush(self) -> None:
         if self.disk_delay_ms and not self.is_flushing:
             self.is_flushing = True
             when = self.world.queue.now + self.disk_delay_ms
             self.world.queue.push(when, self._on_flush_done, self.boot_count, None)
             self._report_written_offset()
         elif not self.is_flushing:
-            self._write()
+            self._write_log_to_disk()
 
     def _on_flush_done(self, boot: int, _unused: None) -> None:
         if self.boot_count == boot and self.is_up:
             message: Any = DiskWriteDone()
             self.receive(inputs.MessageReceived(CLIENT_LINK_ID, message))
 
-    def _write(self) -> None:
+    def _write_log_to_disk(self) -> None:
         self.is_flushing = False
-        if self.written < len(self.log):
-            self.written = len(self.log)
+        if self.written_offset < len(self.log):
+            self.written_offset = len(self.log)
             if self.syncs_every_write:
-                self.synced_offset = self.written
+                self.synced_offset = self.written_offset
         self._report_written_offset()
 
     def _report_written_offset(self) -> None:
         member, offset = self.member, acknowledgeable_offset(self)
-        if member is not None and offset > member.state.written:
+        if member is not None and offset > member.state.written_offset:
             self.apply_outputs(member.on_log_written(offset, self.now))
 
     def _truncate_log(self, offset: int) -> None:
         del self.log[offset:]
-        self.written, self.synced_offset = (
-            min(self.written, offset),
+        self.written_offset, self.synced_offset = (
+            min(self.written_offset, offset),
             min(self.synced_offset, offset),
         )
         self.next_synced_offset = min(self.next_synced_offset, offset)
@@ -307,17 +309,19 @@ class Node(Peer):
     def _rebuild_data(self) -> None:
         """Rebuild the data after the log was replaced, which invalidates earlier write offsets."""
         self.data = replay_log(self.log)
-        self.writes = LastWrites(self.world.options.table_size, len(self.log))
+        self.writes = LastWriteOffsets(self.world.options.last_writes_table_size, len(self.log))
 
     # --- outputs of the core ----------------------------------------------------------------------
 
     def apply_outputs(self, outputs: Outputs) -> None:
         """Apply the core's outputs in the required order."""
-        if outputs.save is not None:
-            if outputs.save.requires_fsync:
-                self.synced_offset = self.written
-            self.syncs_every_write = outputs.save.requires_fsync or self.world.options.syncs_always
-            self.hard_state_fields = encode_hard_state(outputs.save)
+        if outputs.state_to_save is not None:
+            if outputs.state_to_save.requires_fsync:
+                self.synced_offset = self.written_offset
+            self.syncs_every_write = (
+                outputs.state_to_save.requires_fsync or self.world.options.syncs_always
+            )
+            self.hard_state_fields = encode_hard_state(outputs.state_to_save)
         if outputs.truncate_at is not None:
             self._truncate_log(outputs.truncate_at)
         for event in outputs.events:
@@ -327,10 +331,10 @@ class Node(Peer):
                     self.world.network.close(self, link_id)
                 self.replicas.clear()
             self.world.on_event(self, event)
-        for send in outputs.send:
+        for send in outputs.messages_to_send:
             self._send(send.receiver, send.message)
-        if outputs.append is not None:
-            self.append(round_trip_shard_record(outputs.append))
+        if outputs.record_to_append is not None:
+            self.append(round_trip_shard_record(outputs.record_to_append))
 
     def _send(self, receiver: str, message: messages.Message) -> None:
         envelope = Envelope(self.name, self.shard_id, message)
@@ -345,36 +349,38 @@ class Node(Peer):
                 self.connect_started_at = self.world.queue.now
             case messages.Attached():
                 link_id, _ = self.replicas[receiver]
-                self._send_on(link_id, envelope)
-                self.replicas[receiver] = link_id, message.offset
-                copy_ms = self.world.options.copy_ms if message.offset == 0 else 0
+                self._send_on_link(link_id, envelope)
+                self.replicas[receiver] = link_id, message.resume_offset
+                copy_ms = self.world.options.full_sync_ms if message.resume_offset == 0 else 0
                 self.full_sync_ends_at[receiver] = self.world.queue.now + copy_ms
                 self._stream_to_replicas()
             case messages.Ack():
                 if self.primary_link_id is not None:
-                    self._send_on(self.primary_link_id, envelope)
+                    self._send_on_link(self.primary_link_id, envelope)
             case _:
                 self._send_on_bus(self.world.node(receiver), envelope)
 
-    def _send_on(self, link_id: LinkId, envelope: Envelope) -> None:
+    def _send_on_link(self, link_id: LinkId, envelope: Envelope) -> None:
         self.world.network.send(self, link_id, envelope)
 
     def _connect(self, node: "Node", envelope: Envelope) -> LinkId:
         link_id, self.next_link_id = self.next_link_id, self.next_link_id + 1
         self.world.network.connect(self, link_id, node.ip)
-        self._send_on(link_id, envelope)
+        self._send_on_link(link_id, envelope)
         return link_id
 
     def _send_on_bus(self, node: "Node", envelope: Envelope) -> None:
         """Send a message on the cluster bus, connecting to the node first if necessary."""
         link_id, since = self.bus_links.get(node.name, (0, 0))
-        is_lost = link_id not in self.pipes and link_id not in self.connecting
+        is_lost = link_id not in self.pipes and link_id not in self.queued_while_connecting
         now = self.world.queue.now
-        if is_lost or (link_id in self.connecting and now - since > BUS_CONNECT_TIMEOUT_MS):
+        if is_lost or (
+            link_id in self.queued_while_connecting and now - since > BUS_CONNECT_TIMEOUT_MS
+        ):
             self.world.network.close(self, link_id)
             self.bus_links[node.name] = self._connect(node, envelope), now
         else:
-            self._send_on(link_id, envelope)
+            self._send_on_link(link_id, envelope)
 
     # --- inputs -----------------------------------------------------------------------------------
 
@@ -383,19 +389,21 @@ class Node(Peer):
         match event:
             case inputs.MessageReceived():
                 self._handle_message(event.link_id, event.message)
-                self.end_pass()
-            case inputs.LinkClosed() | inputs.LinkFailed() if event.link_id == self.primary_link_id:
+                self.offsets_at_pass_end()
+            case inputs.LinkClosed() | inputs.ConnectFailed() if (
+                event.link_id == self.primary_link_id
+            ):
                 self.primary_link_id = None
                 if self.member is not None:
-                    self.member.detach()
+                    self.member.on_replication_link_lost()
 
     def _handle_message(self, link_id: LinkId, message: Any) -> None:
         match message:
             case Request():
-                self._execute(message)
+                self._execute_request(message)
             case DiskWriteDone():
-                self._write()
-            case Entries():
+                self._write_log_to_disk()
+            case LogEntriesMessage():
                 self._append_from_primary(link_id, message)
             case Envelope(message=messages.VoteRequest() | messages.WitnessUpdate()) if (
                 message.shard_id != self.shard_id
@@ -409,9 +417,9 @@ class Node(Peer):
                 if reply is not None:
                     self._send(message.sender, reply)
             case Envelope():
-                self._step_member(link_id, message)
+                self._pass_message_to_member(link_id, message)
 
-    def _step_member(self, link_id: LinkId, envelope: Envelope) -> None:
+    def _pass_message_to_member(self, link_id: LinkId, envelope: Envelope) -> None:
         if self.member is None:
             return
         match envelope.message:
@@ -420,67 +428,67 @@ class Node(Peer):
             case messages.Ack():
                 if self.replicas.get(envelope.sender, (None, 0))[0] != link_id:
                     return
-            case messages.Attached(offset=offset, end=end):
+            case messages.Attached(resume_offset=offset, log_end=end):
                 if link_id != self.primary_link_id:
                     return
-                if self.member.state.copies_all:
+                if self.member.state.is_in_full_sync:
                     self.full_sync_entries = []
                 elif (
-                    offset < len(self.log) or end - offset > self.world.options.backlog
-                ) and self.rng.random() < self.world.options.copy_share:
+                    offset < len(self.log) or end - offset > self.world.options.backlog_entries
+                ) and self.rng.random() < self.world.options.full_sync_probability:
                     self.apply_outputs(self.member.request_full_sync(self.now))
                     return
         self.apply_outputs(self.member.step(envelope.sender, envelope.message, self.now))
 
-    def _append_from_primary(self, link_id: LinkId, message: Entries) -> None:
+    def _append_from_primary(self, link_id: LinkId, message: LogEntriesMessage) -> None:
         """Append entries from the primary to the replica's log."""
         member = self.member
         if member is None or link_id != self.primary_link_id:
             return
-        if member.state.copies_all:
+        if member.state.is_in_full_sync:
             self._receive_full_sync(message)
             return
         if not member.state.is_attached:
             return
-        assert message.begin == len(self.log), "the stream has a gap"
-        self._extend(message.entries)
-        config_entries = config_entries_in(message.entries, message.begin)
+        assert message.start_offset == len(self.log), "the stream has a gap"
+        self._extend_log(message.entries)
+        config_entries = config_entries_in(message.entries, message.start_offset)
         self.apply_outputs(member.on_log_appended(len(self.log), config_entries, self.now))
-        self._flush()
+        self._start_log_flush()
 
-    def _receive_full_sync(self, message: Entries) -> None:
+    def _receive_full_sync(self, message: LogEntriesMessage) -> None:
         """Receive part of a full sync, and replace the log once the sync is complete."""
         member = self.member
         assert member is not None
-        assert message.begin == len(self.full_sync_entries), "the copy has a gap"
+        assert message.start_offset == len(self.full_sync_entries), "the copy has a gap"
         self.full_sync_entries += message.entries
         if (
             member.state.complete_at_offset is not None
             and len(self.full_sync_entries) >= member.state.complete_at_offset
         ):
             self.log = self.full_sync_entries
-            self.written = self.synced_offset = self.next_synced_offset = len(self.log)
+            self.written_offset = self.synced_offset = self.next_synced_offset = len(self.log)
             self._rebuild_data()
-            self.world.on_log(self, 0)
+            self.world.on_log_appended(self, 0)
             history = config_entries_in(self.log, 0)
-            self.apply_outputs(member.replace(len(self.log), history, self.now))
+            self.apply_outputs(member.on_log_replaced(len(self.log), history, self.now))
 
     # ---- requests ------------------------------------------------------------------------------
 
-    def _execute(self, request: Request) -> None:
+    def _execute_request(self, request: Request) -> None:
         member, key = self.member, request.key
-        if member is None or not self.serves(key) or not member.accepts_requests(self.now):
-            self.world.on_answer(self, (request, None))
+        if member is None or not self.serves_key(key) or not member.accepts_requests(self.now):
+            self.world.on_reply(self, (request, None))
             return
-        if request.number is None:
+        if request.number_to_append is None:
             offset = required_commit_offset(self.writes, (key,))
         else:
-            self.append(Write(key, request.number))
+            self.append(Write(key, request.number_to_append))
             offset = len(self.log)
         value = self.data.values.get(key, ())
-        self.replies.collect(request.client, offset, (request, value))
+        self.replies.add_reply(request.client, offset, (request, value))
 
-    def serves(self, key: int) -> bool:
+    def serves_key(self, key: int) -> bool:
         """Return whether the node currently serves a key."""
         return (
             self.member is not None
@@ -488,28 +496,28 @@ class Node(Peer):
             and not self.paused_slots >> key & 1
         )
 
-    def end_pass(self) -> None:
+    def offsets_at_pass_end(self) -> None:
         """Hold the replies of this pass, and send those whose offset is committed."""
         member = self.member
         if member is None or not self.is_primary:
             return
         barrier_offset = 0
-        if self.replies.has_collected and not (
+        if self.replies.has_replies_in_pass and not (
             self.world.options.read_leases and member.has_lease(self.now)
         ):
             self.append(NoOpEntry())
             barrier_offset = len(self.log)
-        self.replies.hold(barrier_offset)
+        self.replies.hold_pass_replies(barrier_offset)
         self.world.on_commit(self)
-        for _, reply in self.replies.release(member.committed):
-            self.world.on_answer(self, reply)
+        for _, reply in self.replies.release(member.commit_offset):
+            self.world.on_reply(self, reply)
 
 
 def close_connections_with_held_replies(node: Node) -> None:
     """Close the connections that have held replies."""
-    node.world.close_clients(node.replies.abandon())
+    node.world.close_clients(node.replies.discard_all())
 
 
 def acknowledgeable_offset(node: Node) -> int:
     """Return the offset up to which a node may acknowledge its log."""
-    return node.written
+    return node.written_offset

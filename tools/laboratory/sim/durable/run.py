@@ -5,8 +5,8 @@ from typing import Final
 
 from attrs import define
 
-from ..bug_injection import inject_bugs, skip_assertions
-from ..verdict import NotConverged, Outcome, Verdict
+from ..bug_injection import disable_core_assertions, inject_bugs
+from ..verdict import NotConverged, SimulationOutcome, Verdict
 from .bugs import BUGS
 from .faults import DurableFaultInjector
 from .swarm import Options
@@ -17,13 +17,13 @@ RECOVERY_MARGIN_MS: Final = 600
 
 
 @define(eq=False)
-class ShardOutcome(Outcome):
+class ShardOutcome(SimulationOutcome):
     """The result of a run with durable shards."""
 
     reply_count: int = 0
 
     @property
-    def line(self) -> str:
+    def summary_line(self) -> str:
         """A one-line summary."""
         if self.verdict is Verdict.OK:
             return f"seed {self.seed}: ok, {self.reply_count} replies"
@@ -40,7 +40,10 @@ class Run:
     def run(self) -> ShardOutcome:
         """Run the simulation and return its outcome."""
         outcome, bug = self.outcome, self.options.bug
-        with outcome.capture_verdict(), inject_bugs(*([BUGS[bug], skip_assertions] if bug else [])):
+        with (
+            outcome.capture_verdict(),
+            inject_bugs(*([BUGS[bug], disable_core_assertions] if bug else [])),
+        ):
             self.world = World(self.options)
             self.faults = DurableFaultInjector(self.world)
             self._run_phases()
@@ -49,10 +52,10 @@ class Run:
         outcome.reply_count = self.world.reply_count
         return outcome
 
-    def lines(self) -> list[str]:
+    def trace_lines(self) -> list[str]:
         """Return a chronological trace of the faults and the nodes' events."""
-        lines = [(at, f"{name} {event}") for at, name, event in self.world.record]
-        lines += [(at, f"** {description}") for at, description in self.faults.log]
+        lines = [(at, f"{name} {event}") for at, name, event in self.world.event_trace]
+        lines += [(at, f"** {description}") for at, description in self.faults.fault_log]
         return [f"{at:>8} {text}" for at, text in sorted(lines, key=itemgetter(0))]
 
     def _run_phases(self) -> None:
@@ -66,8 +69,8 @@ class Run:
         if not options.has_reliable_leases:
             return  # With such clocks, elections may repeat forever.
         self._check_recovery()
-        world.has_clients = False
-        world.run(2 * options.timeout_ms + 2 * options.copy_ms)
+        world.are_clients_running = False
+        world.run(2 * options.timeout_ms + 2 * options.full_sync_ms)
         held = [node.name for node in world.nodes if node.is_up and node.replies.count]
         if held:
             raise NotConverged("alive", f"{', '.join(held)} holds replies for ever")
@@ -78,12 +81,15 @@ class Run:
         network = world.network
         delay_ms = network.latency_ms + network.jitter_ms + 200 * (network.loss_percent > 0)
         limit_ms = (
-            options.timeout_ms * 5 // 4 + RECOVERY_MARGIN_MS + 16 * delay_ms + 2 * options.copy_ms
+            options.timeout_ms * 5 // 4
+            + RECOVERY_MARGIN_MS
+            + 16 * delay_ms
+            + 2 * options.full_sync_ms
         )
         started_at = world.queue.now
         while True:
             world.run(50)
-            unserved_keys = [key for key in world.keys if not self._is_served(key)]
+            unserved_keys = [key for key in world.keys if not self._is_key_writable(key)]
             if not unserved_keys:
                 return
             if world.queue.now - started_at > limit_ms:
@@ -91,12 +97,12 @@ class Run:
                     "alive", f"nobody serves key {unserved_keys[0]} after {limit_ms} ms"
                 )
 
-    def _is_served(self, key: int) -> bool:
+    def _is_key_writable(self, key: int) -> bool:
         """Return whether any node can commit writes to a key."""
         return any(
             node.member is not None
-            and node.serves(key)
-            and node.member.committed >= node.member.state.history[-1].end
+            and node.serves_key(key)
+            and node.member.commit_offset >= node.member.state.config_history[-1].end_offset
             for node in self.world.nodes
             if node.is_primary
         )

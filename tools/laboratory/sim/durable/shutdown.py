@@ -18,10 +18,10 @@ def stop_gracefully(world: World, node: Node, on_stopped: Callable[[], None]) ->
     def check(_unused: None, _unused2: None) -> None:
         if not node.is_up or node.boot_count != boot:
             return
-        if node.is_paused or (world.queue.now < ends_at and _must_wait(node)):
+        if node.is_paused or (world.queue.now < ends_at and _must_delay_shutdown(node)):
             world.queue.push(world.queue.now + _POLL_INTERVAL_MS, check, None, None)
             return
-        node.synced_offset = node.written
+        node.synced_offset = node.written_offset
         world.crash(node)
         on_stopped()
 
@@ -31,13 +31,13 @@ def stop_gracefully(world: World, node: Node, on_stopped: Callable[[], None]) ->
     check(None, None)
 
 
-def _must_wait(node: Node) -> bool:
+def _must_delay_shutdown(node: Node) -> bool:
     member = node.member
     if member is None:
         return False
     if not node.is_primary:
         return not member.state.may_stop
-    if not member.has_successor(node.now):
+    if not member.can_transfer_leadership(node.now):
         return False
     node.apply_outputs(member.transfer_leadership(node.now)[1])
     return True

@@ -6,7 +6,7 @@ from typing import Any, Final, cast
 
 from attrs import evolve, frozen
 
-FAULTS: Final[Mapping[str, str]] = {
+FAULT_DESCRIPTIONS: Final[Mapping[str, str]] = {
     "kill": "a process dies and comes back",
     "restart": "a process restarts immediately",
     "stop": "a process fails over, shuts down gracefully (SIGTERM), and comes back",
@@ -31,7 +31,7 @@ class Options:
 
     seed: int
     #: How many members each shard has.
-    sizes: tuple[int, ...]
+    shard_sizes: tuple[int, ...]
     #: Whether shards of two members have a witness.
     has_witness: bool
     #: The number of nodes per shard that aren't members yet.
@@ -45,18 +45,18 @@ class Options:
     #: `appendfsync always`.
     syncs_always: bool
     read_leases: bool
-    #: The size of the `LastWrites` table.
-    table_size: int
+    #: The size of the `LastWriteOffsets` table.
+    last_writes_table_size: int
     #: The maximum number of log entries per replication message.
-    chunk: int
+    entries_per_message: int
     #: The probability that a partial sync is impossible because the files have been rewritten.
-    copy_share: float
+    full_sync_probability: float
     #: A replica that is more than this many entries behind may need a full sync.
-    backlog: int
+    backlog_entries: int
     #: The duration of a full sync.
-    copy_ms: int
+    full_sync_ms: int
     client_count: int
-    pause_between_ms: int
+    request_interval_ms: int
     #: The fraction of requests that are writes.
     write_share: float
     faults: tuple[str, ...]
@@ -64,11 +64,11 @@ class Options:
     fault_length_ms: int
     fault_phase_ms: int
     #: Whether one member of each shard with three or more stays down after the faults end.
-    leaves_one: bool
+    keeps_one_member_down: bool
     #: If nonzero, faults occur one at a time and clients must get a reply within this time.
-    patience_ms: int = 0
+    reply_deadline_ms: int = 0
     #: If nonzero, the longest that a reply may be held. Used with one graceful shutdown at a time.
-    wait_limit_ms: int = 0
+    reply_hold_limit_ms: int = 0
     bug: str = ""
 
     @property
@@ -77,13 +77,13 @@ class Options:
         return self.clock_skew_ppm <= MAX_LEASE_SKEW_PPM
 
 
-def draw_options(seed: int, overrides: Mapping[str, object] | None = None) -> Options:
+def options_from_seed(seed: int, overrides: Mapping[str, object] | None = None) -> Options:
     """Return the options for a seed, with the values in `overrides` overriding them."""
     rng = random.Random(f"durable {seed}")
-    faults = rng.sample(sorted(FAULTS), rng.randrange(2, 7))
+    faults = rng.sample(sorted(FAULT_DESCRIPTIONS), rng.randrange(2, 7))
     options = Options(
         seed=seed,
-        sizes=rng.choice(((3,), (3,), (5,), (2,), (2,), (3, 2), (2, 2))),
+        shard_sizes=rng.choice(((3,), (3,), (5,), (2,), (2,), (3, 2), (2, 2))),
         has_witness=rng.random() < 0.9,
         spares=int("membership" in faults),
         timeout_ms=1_000,
@@ -93,19 +93,19 @@ def draw_options(seed: int, overrides: Mapping[str, object] | None = None) -> Op
         clock_skew_ppm=rng.choice((0, MAX_LEASE_SKEW_PPM)),
         syncs_always=rng.random() < 0.3,
         read_leases=rng.random() < 0.8,
-        table_size=rng.choice((2, 1_000)),
-        chunk=rng.choice((1, 8, 100)),
-        copy_share=rng.choice((0.0, 0.3, 1.0)),
-        backlog=rng.choice((0, 50)),
-        copy_ms=rng.choice((0, 300, 3_000)),
+        last_writes_table_size=rng.choice((2, 1_000)),
+        entries_per_message=rng.choice((1, 8, 100)),
+        full_sync_probability=rng.choice((0.0, 0.3, 1.0)),
+        backlog_entries=rng.choice((0, 50)),
+        full_sync_ms=rng.choice((0, 300, 3_000)),
         client_count=6,
-        pause_between_ms=rng.choice((20, 100)),
+        request_interval_ms=rng.choice((20, 100)),
         write_share=rng.choice((0.05, 0.3, 0.7)),
         faults=tuple(faults),
         fault_interval_ms=rng.choice((300, 700, 1_500)),
         fault_length_ms=rng.choice((200, 1_000, 2_500)),
         fault_phase_ms=15_000,
-        leaves_one=rng.random() < 0.3,
+        keeps_one_member_down=rng.random() < 0.3,
     )
     # The caller supplies the field names, so their types can't be checked statically.
     return evolve(options, **cast("dict[str, Any]", dict(overrides or {})))

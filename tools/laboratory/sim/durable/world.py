@@ -41,20 +41,20 @@ class World:
         )
         self.ground_truth = GroundTruth()
         self.nodes: list[Node] = []
-        self.shards = [chr(ord("a") + index) for index in range(len(options.sizes))]
-        for index, size in enumerate(options.sizes):
+        self.shard_ids = [chr(ord("a") + index) for index in range(len(options.shard_sizes))]
+        for index, size in enumerate(options.shard_sizes):
             self._build_shard(index, size)
-        if options.has_witness and len(options.sizes) == 1:
+        if options.has_witness and len(options.shard_sizes) == 1:
             for name in ("w0", "w1"):
-                self._add_node(name, "w").has_data = False
-        self.keys = range(KEYS_PER_SHARD * len(options.sizes))
+                self._add_node(name, "w").stores_data = False
+        self.keys = range(KEYS_PER_SHARD * len(options.shard_sizes))
         #: Each client's pending request, with its node and start time.
-        self.open: dict[int, tuple[Request, Node, int]] = {}
-        self.has_clients = False
+        self.pending_requests: dict[int, tuple[Request, Node, int]] = {}
+        self.are_clients_running = False
         self.last_written_number = self.last_serial = 0
         self.reply_count = 0
         self.last_reply_at = 0
-        self.record: list[tuple[int, str, Event]] = []
+        self.event_trace: list[tuple[int, str, Event]] = []
         self.on_elected: Callable[[Node], None] = lambda node: None
         for node in self.nodes:
             node.start()
@@ -62,21 +62,21 @@ class World:
     # ---- building ------------------------------------------------------------------------------
 
     def _build_shard(self, index: int, size: int) -> None:
-        shard = self.shards[index]
+        shard = self.shard_ids[index]
         members = tuple(f"{shard}{number}" for number in range(size))
         slots = ((1 << KEYS_PER_SHARD) - 1) << index * KEYS_PER_SHARD
         witness = None
         if size == 2 and self.options.has_witness:
-            name = f"{self.shards[index - 1]}0" if len(self.shards) > 1 else "w0"
+            name = f"{self.shard_ids[index - 1]}0" if len(self.shard_ids) > 1 else "w0"
             witness = Witness(name, ConfigVersion(1, 1))
         first = round_trip_shard_record(ShardConfig(ConfigVersion(1, 1), members, slots, witness))
         for name in members:
             node = self._add_node(name, shard)
             node.log.append(first)
-            node.written = node.synced_offset = 1
+            node.written_offset = node.synced_offset = 1
         for number in range(size, size + self.options.spares):
             spare = self._add_node(f"{shard}{number}", shard)
-            spare.hard_state_fields = encode_hard_state(HardState(is_incomplete=True))
+            spare.hard_state_fields = encode_hard_state(HardState(is_log_incomplete=True))
 
     def _add_node(self, name: str, shard: str) -> Node:
         skew = self.options.clock_skew_ppm
@@ -86,14 +86,14 @@ class World:
         clock = Clocks(self.rng.randrange(10_000_000), ppm)
         node = Node(self, len(self.nodes), name, shard, clock)
         self.nodes.append(node)
-        self.network.addresses[node.ip] = node
+        self.network.peer_by_address[node.ip] = node
         return node
 
     # --- callbacks for nodes ----------------------------------------------------------------------
 
     def nodes_of(self, shard_id: str) -> Iterable[Node]:
         """Return the nodes that may hold a shard's data."""
-        return [node for node in self.nodes if node.shard_id == shard_id and node.has_data]
+        return [node for node in self.nodes if node.shard_id == shard_id and node.stores_data]
 
     def node(self, name: str) -> Node:
         """Return the node with the given name."""
@@ -101,16 +101,16 @@ class World:
 
     def on_event(self, node: Node, event: Event) -> None:
         """Record an event that a member emitted, and check new primaries."""
-        self.record.append((self.queue.now, node.name, event))
+        self.event_trace.append((self.queue.now, node.name, event))
         if isinstance(event, BecamePrimary):
             self.ground_truth.check_new_primary(node, event.term)
             self.on_elected(node)
         elif isinstance(event, AssertionFailed):
             raise BrokenInvariant(event.rule)
 
-    def on_log(self, node: Node, begin: int) -> None:
+    def on_log_appended(self, node: Node, begin: int) -> None:
         """Check the entries that were appended to a node's log."""
-        self.ground_truth.on_log(node, begin)
+        self.ground_truth.check_appended_entries(node, begin)
 
     def on_commit(self, node: Node) -> None:
         """Check a primary's committed entries."""
@@ -120,23 +120,23 @@ class World:
 
     def start_clients(self) -> None:
         """Start sending requests."""
-        self.has_clients = True
+        self.are_clients_running = True
         for client in range(1, self.options.client_count + 1):
             self._schedule_request(client)
 
     def _schedule_request(self, client: int) -> None:
-        delay_ms = 1 + self.rng.randrange(2 * self.options.pause_between_ms)
+        delay_ms = 1 + self.rng.randrange(2 * self.options.request_interval_ms)
         self.queue.push(self.queue.now + delay_ms, self._send_random_request, client, None)
 
     def _send_random_request(self, client: int, _unused: None) -> None:
         """Send a random request, preferring a node that considers itself the key's owner."""
-        if not self.has_clients:
+        if not self.are_clients_running:
             return
-        timeout_ms = self.options.patience_ms
+        timeout_ms = self.options.reply_deadline_ms
         if timeout_ms and self.queue.now - self.last_reply_at > timeout_ms:
             raise NotConverged("alive", f"no reply since {self.last_reply_at} ms")
         key = self.keys[self.rng.randrange(len(self.keys))]
-        owners = [node for node in self.nodes if node.is_primary and node.serves(key)]
+        owners = [node for node in self.nodes if node.is_primary and node.serves_key(key)]
         node = self.rng.choice(owners or self.nodes)
         number = None
         if self.rng.random() < self.options.write_share:
@@ -148,7 +148,7 @@ class World:
         self.last_serial += 1
         request = Request(client, self.last_serial, key, number)
         now = self.queue.now
-        self.open[client] = request, node, now
+        self.pending_requests[client] = request, node, now
         self.queue.push(now + 1, self._deliver_request, node, (node.boot_count, request))
         limit_ms = self.rng.randrange(500, CLIENT_TIMEOUT_MS)
         self.queue.push(now + limit_ms, self._time_out_request, client, request)
@@ -162,33 +162,33 @@ class World:
             self.close_clients({request.client})
 
     def _time_out_request(self, client: int, request: Request) -> None:
-        if client in self.open and self.open[client][0] is request:
+        if client in self.pending_requests and self.pending_requests[client][0] is request:
             self.close_clients({client})
 
     def close_clients(self, clients: set[int]) -> None:
         """Close these clients' connections, leaving the outcome of their requests unknown."""
         for client in sorted(clients):
-            if self.open.pop(client, None) is not None:
+            if self.pending_requests.pop(client, None) is not None:
                 self._schedule_request(client)
 
-    def on_answer(self, node: Node, reply: ClientReply) -> None:
+    def on_reply(self, node: Node, reply: ClientReply) -> None:
         """Deliver a reply to its client and check it."""
         request, value = reply
-        pending = self.open.get(request.client)
+        pending = self.pending_requests.get(request.client)
         if pending is None or pending[0] is not request:
             return
-        del self.open[request.client]
+        del self.pending_requests[request.client]
         self._schedule_request(request.client)
         if value is not None:
             now = self.queue.now
             self.reply_count += 1
             self.last_reply_at = now
-            if pending[2] >= WARMUP_MS and 0 < self.options.wait_limit_ms < now - pending[2]:
+            if pending[2] >= WARMUP_MS and 0 < self.options.reply_hold_limit_ms < now - pending[2]:
                 raise NotConverged("prompt", f"{node.name} held a reply for {now - pending[2]} ms")
             if self.options.has_reliable_leases:
                 self.ground_truth.check_single_owner(self.nodes, request.key)
-            if self.options.has_reliable_leases or request.number is not None:
-                self.ground_truth.on_answer(request, value, pending[2], now)
+            if self.options.has_reliable_leases or request.number_to_append is not None:
+                self.ground_truth.check_reply_linearizable(request, value, pending[2], now)
 
     # ---- faults --------------------------------------------------------------------------------
 
@@ -197,7 +197,7 @@ class World:
         if node.is_up:
             node.crash(power_loss=power_loss)
             self.close_clients(
-                {client for client, pending in self.open.items() if pending[1] is node}
+                {client for client, pending in self.pending_requests.items() if pending[1] is node}
             )
 
     def restart(self, node: Node) -> None:
@@ -206,8 +206,11 @@ class World:
             node.start()
 
     def heal(self) -> None:
-        """End all faults. With `leaves_one`, one member per shard may stay down permanently."""
-        lost = self._choose_permanently_down() if self.options.leaves_one else []
+        """End all faults.
+
+        With `keeps_one_member_down`, one member per shard may stay down permanently.
+        """
+        lost = self._choose_permanently_down() if self.options.keeps_one_member_down else []
         self.network.heal_all()
         for node in self.nodes:
             node.disk_delay_ms = 0
@@ -225,7 +228,7 @@ class World:
         lost: list[Node] = []
         if not all(node.has_all_acked_entries for node in self.nodes if node.members):
             return lost
-        for shard in self.shards:
+        for shard in self.shard_ids:
             nodes = list(self.nodes_of(shard))
             members = {name for node in nodes for name in node.members}
             if all(len(node.members) >= 3 for node in nodes if node.members):

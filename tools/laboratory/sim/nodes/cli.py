@@ -16,14 +16,14 @@ from typing import Any, Final
 from .....node.platforms import UnsupportedError, forking, shell
 from ..bug_injection import Bug, inject_bugs
 from ..durable.bugs import BUGS as DURABLE_BUGS
-from ..parallel import Job, add_options, parse_seed, run_jobs
+from ..parallel import SimulationJob, add_shared_options, parse_seed, run_jobs
 from ..verdict import Verdict
-from .episodes import EPISODES
-from .faults import FAULTS
-from .isolation import preload, run_isolated
+from .episodes import EPISODE_DESCRIPTIONS
+from .faults import FAULT_DESCRIPTIONS
+from .isolation import preload_server, run_in_simulated_child
 from .run import Run, RunOutcome
-from .swarm import ClusterKind, Settings, draw_settings
-from .triggers import EVENT_NAMES
+from .swarm import ClusterKind, Settings, settings_from_seed
+from .triggers import REQUIRED_EVENT_NAMES
 
 #: These bugs are injected into the durable simulator's node model, so real nodes can't have them.
 _MODEL_ONLY_BUGS: Final = (
@@ -42,7 +42,7 @@ _RUNS_FOR_FULL_COVERAGE: Final = 300
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Add the options of `clustrio sim cluster`."""
-    add_options(parser, {**FAULTS, **EPISODES}, BUGS)
+    add_shared_options(parser, {**FAULT_DESCRIPTIONS, **EPISODE_DESCRIPTIONS}, BUGS)
     parser.add_argument(
         "--kind",
         choices=[kind.value for kind in ClusterKind],
@@ -59,7 +59,10 @@ def run(options: Namespace) -> int:
     seed = parse_seed(options.seed)
     kind = ClusterKind.DURABLE.value if options.bug else options.kind
     overrides = {"faults": options.faults, "kind": kind, "bug": options.bug}
-    jobs = [Job(seed + number, None, tuple(overrides.items())) for number in range(options.runs)]
+    jobs = [
+        SimulationJob(seed + number, None, tuple(overrides.items()))
+        for number in range(options.runs)
+    ]
     if sys.flags.hash_randomization:
         # The order of sets must be the same in a replay, and only a new interpreter can fix it.
         args = [
@@ -71,53 +74,61 @@ def run(options: Namespace) -> int:
         ]
         command = [sys.executable, "-m", "clustrio", *args, *["--trace"] * options.trace]
         return subprocess.call(command, env={**os.environ, "PYTHONHASHSEED": "0"})
-    preload()
+    preload_server()
     if options.runs > 1:
         outcomes: list[RunOutcome] = []
         code = run_jobs(run_job, jobs, max(1, options.jobs), outcomes.append)
-        print(_summary(outcomes))
+        print(_format_event_and_loss_counts(outcomes))
         is_complete = len(jobs) >= _RUNS_FOR_FULL_COVERAGE and not any(overrides.values())
-        if is_complete and (missing := missing_events(outcomes)):
+        if is_complete and (missing := uncovered_event_kinds(outcomes)):
             print(f"These events never happened, so nothing tested them: {', '.join(missing)}")
             return code or int(Verdict.STUCK)
         return code
     print(_settings_for_job(jobs[0]))
     outcome = run_job(jobs[0], keeps_log=options.trace)
-    summary = f"fingerprint {outcome.fingerprint}\n{outcome.line}"
+    summary = f"fingerprint {outcome.fingerprint}\n{outcome.summary_line}"
     print(f"{outcome.details}\n{summary}".strip("\n"))
     return int(outcome.verdict)
 
 
-def _settings_for_job(job: Job) -> Settings:
-    overrides: dict[str, Any] = dict(job.overrides)
+def _settings_for_job(job: SimulationJob) -> Settings:
+    overrides: dict[str, Any] = dict(job.option_overrides)
     faults, episodes = (
         [name for name in names if overrides["faults"] is None or name in overrides["faults"]]
-        for names in (FAULTS, EPISODES)
+        for names in (FAULT_DESCRIPTIONS, EPISODE_DESCRIPTIONS)
     )
-    return draw_settings(
+    return settings_from_seed(
         job.seed, faults, episodes, overrides["kind"] and ClusterKind(overrides["kind"])
     )
 
 
-def missing_events(outcomes: Sequence[RunOutcome]) -> list[str]:
+def uncovered_event_kinds(outcomes: Sequence[RunOutcome]) -> list[str]:
     """Return the kinds of protocol events that happened in none of the runs."""
-    return [name for name in EVENT_NAMES if not any(each.event_counts[name] for each in outcomes)]
+    return [
+        name
+        for name in REQUIRED_EVENT_NAMES
+        if not any(each.event_counts[name] for each in outcomes)
+    ]
 
 
-def _summary(outcomes: Sequence[RunOutcome]) -> str:
+def _format_event_and_loss_counts(outcomes: Sequence[RunOutcome]) -> str:
     """Return the counts of protocol events and permitted losses."""
     events = sum((each.event_counts for each in outcomes), Counter[str]())
     losses = sum((each.loss_counts for each in outcomes), Counter[str]())
-    lines = ["", "Protocol events:", *(f"{events[name]:9,}  {name}" for name in EVENT_NAMES)]
+    lines = [
+        "",
+        "Protocol events:",
+        *(f"{events[name]:9,}  {name}" for name in REQUIRED_EVENT_NAMES),
+    ]
     writes = sum(each.write_count for each in outcomes)
     lines += ["", f"Of {writes:,} acknowledged writes, {losses.total():,} were lost with a cause:"]
     lines += [f"{count:9,}  {cause}" for cause, count in losses.most_common()]
     return "\n".join(lines)
 
 
-def _cli_args_for_job(job: Job) -> list[str]:
+def _cli_args_for_job(job: SimulationJob) -> list[str]:
     """Return the arguments of `clustrio` that run a job."""
-    overrides: dict[str, Any] = dict(job.overrides)
+    overrides: dict[str, Any] = dict(job.option_overrides)
     args = ["sim", "cluster", "--seed", str(job.seed)]
     if overrides["faults"] is not None:
         args += ["--faults", ",".join(overrides["faults"]) or "none"]
@@ -126,9 +137,9 @@ def _cli_args_for_job(job: Job) -> list[str]:
     return args if overrides["bug"] is None else [*args, "--bug", overrides["bug"]]
 
 
-def run_job(job: Job, *, keeps_log: bool = False) -> RunOutcome:
+def run_job(job: SimulationJob, *, keeps_log: bool = False) -> RunOutcome:
     """Run one seed in a child process."""
-    bug = dict(job.overrides)["bug"]
+    bug = dict(job.option_overrides)["bug"]
 
     def simulate() -> RunOutcome:
         with ExitStack() as stack:
@@ -136,7 +147,7 @@ def run_job(job: Job, *, keeps_log: bool = False) -> RunOutcome:
                 stack.enter_context(inject_bugs(BUGS[str(bug)]))
             return Run(job.seed, _settings_for_job(job)).simulate(keeps_log=keeps_log)
 
-    outcome = run_isolated(simulate)
+    outcome = run_in_simulated_child(simulate)
     if outcome.verdict is not Verdict.OK and not keeps_log:
         replay = f"Replay it with: clustrio {shell.join(_cli_args_for_job(job))} --trace"
         outcome.details = f"{outcome.details}\n{replay}".strip()

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 PORT: Final = 6379
 _MAX_REDIRECTS: Final = 5
-_INCOMPLETE: Final = object()
+_INCOMPLETE_REPLY: Final = object()
 
 
 class SocketWait(NamedTuple):
@@ -29,7 +29,7 @@ class SocketWait(NamedTuple):
     timeout_s: float
 
 
-Operation: TypeAlias = Generator[float | SocketWait, None, T]
+SimCoroutine: TypeAlias = Generator[float | SocketWait, None, T]
 Argument: TypeAlias = str | bytes | int
 #: Takes the address of a node and its reply, which isn't an error.
 ReplyCallback: TypeAlias = Callable[[str, Any], None]
@@ -47,39 +47,42 @@ class Task(Generic[T]):
 
     result: T
 
-    def __init__(self, process: Process, operation: Operation[T]) -> None:
+    def __init__(self, process: Process, operation: SimCoroutine[T]) -> None:
         self._world, self._operation = process.world, operation
         self.is_done = False
         #: Increases with each step, which invalidates the wakeups that are still scheduled.
-        self._generation = 0
-        self._wait: SocketWait | None = None
+        self._wakeup_generation = 0
+        self._current_socket_wait: SocketWait | None = None
         self._step(0)
 
     def _step(self, generation: int) -> None:
-        if generation != self._generation:
+        if generation != self._wakeup_generation:
             return
-        self._generation += 1
-        if self._wait is not None:
-            self.on_file_close(self._wait.socket)
+        self._wakeup_generation += 1
+        if self._current_socket_wait is not None:
+            self.on_file_close(self._current_socket_wait.socket)
         try:
             wait = next(self._operation)
         except StopIteration as end:
             self.is_done, self.result = True, end.value
             return
         if isinstance(wait, SocketWait):
-            self._wait = wait
+            self._current_socket_wait = wait
             wait.socket.watchers.append(self)
             self.on_file_change(wait.socket)
         seconds = wait.timeout_s if isinstance(wait, SocketWait) else wait
-        self._world.call_at(self._world.now + seconds, self._step, self._generation)
+        self._world.call_at(self._world.now + seconds, self._step, self._wakeup_generation)
 
     def on_file_change(self, file: Pollable) -> None:
-        if self._wait is not None and file.events() & self._wait.mask:
-            self._world.call_at(self._world.now, self._step, self._generation)
+        if (
+            self._current_socket_wait is not None
+            and file.pending_event_mask() & self._current_socket_wait.mask
+        ):
+            self._world.call_at(self._world.now, self._step, self._wakeup_generation)
 
     def on_file_close(self, file: Pollable) -> None:
         file.watchers.remove(self)
-        self._wait = None
+        self._current_socket_wait = None
 
 
 class Client:
@@ -100,7 +103,7 @@ class Client:
 
     def call_node(
         self, ip: str, *arguments: Argument, on_reply_sent: ReplyCallback | None = None
-    ) -> Operation[Any]:
+    ) -> SimCoroutine[Any]:
         """Send a command to one node. `on_reply_sent` is called at the moment the node replies."""
         self.last_ip = ip
         if not self._is_connected(ip):
@@ -113,7 +116,7 @@ class Client:
         request = hiredis.pack_command(arguments)  # type: ignore[arg-type]
         connection.on_peer_send = on_reply_sent and _reply_parser(ip, on_reply_sent)
         try:
-            reply = yield from self._exchange(connection, request)
+            reply = yield from self._send_and_receive(connection, request)
         except OSError as failure:
             connection.close()
             return NoReplyError(f"{ip}: {failure}")
@@ -125,7 +128,7 @@ class Client:
 
     def call_on_same_connection(
         self, *arguments: Argument, on_reply_sent: ReplyCallback | None = None
-    ) -> Operation[Any]:
+    ) -> SimCoroutine[Any]:
         """Send a command that must use the same connection as the last one, such as WAIT."""
         if not self._is_connected(self.last_ip):
             return NoReplyError(f"{self.last_ip}: the node closed the connection")
@@ -133,7 +136,7 @@ class Client:
 
     def _is_connected(self, ip: str) -> bool:
         # An idle connection is only readable if the node has closed it.
-        return ip in self._connections and not self._connections[ip].events() & READABLE
+        return ip in self._connections and not self._connections[ip].pending_event_mask() & READABLE
 
     def disconnect(self, ip: str) -> None:
         """Close the connection to a node, if there is one."""
@@ -145,22 +148,26 @@ class Client:
         for ip in [*self._connections]:
             self.disconnect(ip)
 
-    def _exchange(self, connection: Socket, request: bytes) -> Operation[Any]:
+    def _send_and_receive(self, connection: Socket, request: bytes) -> SimCoroutine[Any]:
         while request := request[connection.send(request) :]:
             yield SocketWait(connection, WRITABLE, self.timeout_s)
-        reader = hiredis.Reader(notEnoughData=_INCOMPLETE)
-        while (reply := reader.gets()) is _INCOMPLETE:
+        reader = hiredis.Reader(notEnoughData=_INCOMPLETE_REPLY)
+        while (reply := reader.gets()) is _INCOMPLETE_REPLY:
             yield SocketWait(connection, READABLE, self.timeout_s)
             if not (data := connection.recv(1 << 20)):
                 raise ConnectionError("the node closed the connection")
             reader.feed(data)
         return reply
 
-    def call(self, command: str, key: str, *arguments: Argument) -> Operation[Any]:
+    def call(self, command: str, key: str, *arguments: Argument) -> SimCoroutine[Any]:
         """Send a command to the owner of its key, following redirects."""
-        return self.route(key, lambda ip: self.call_node(ip, command, key, *arguments))
+        return self.send_following_redirects(
+            key, lambda ip: self.call_node(ip, command, key, *arguments)
+        )
 
-    def route(self, key: str, send: Callable[[str], Operation[Any]]) -> Operation[Any]:
+    def send_following_redirects(
+        self, key: str, send: Callable[[str], SimCoroutine[Any]]
+    ) -> SimCoroutine[Any]:
         """Call `send` with the address of a key's owner, and again after each MOVED or ASK."""
         slot, is_asking = key_slot(key.encode()), False
         ip = self.slot_owners.get(slot) or self._process.world.rng.choice(self._addresses())
@@ -179,7 +186,7 @@ class Client:
         self.slot_owners.pop(slot, None)
         return reply
 
-    def call_with_retries(self, command: str, key: str, *arguments: Argument) -> Operation[Any]:
+    def call_with_retries(self, command: str, key: str, *arguments: Argument) -> SimCoroutine[Any]:
         """Like `call`, but retry for about two seconds while the command fails."""
         for _ in range(20):
             reply = yield from self.call(command, key, *arguments)
@@ -190,11 +197,11 @@ class Client:
 
 
 def _reply_parser(ip: str, on_reply_sent: ReplyCallback) -> Callable[[bytes], None]:
-    reader = hiredis.Reader(notEnoughData=_INCOMPLETE)
+    reader = hiredis.Reader(notEnoughData=_INCOMPLETE_REPLY)
 
     def feed(data: bytes) -> None:
         reader.feed(data)
-        if (reply := reader.gets()) is not _INCOMPLETE and not isinstance(reply, Exception):
+        if (reply := reader.gets()) is not _INCOMPLETE_REPLY and not isinstance(reply, Exception):
             on_reply_sent(ip, reply)
 
     return feed

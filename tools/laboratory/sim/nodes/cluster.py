@@ -1,6 +1,6 @@
 """A cluster of real nodes in a simulated world, with methods to inject faults and inspect it.
 
-Create clusters only inside `isolation.run_isolated`.
+Create clusters only inside `isolation.run_in_simulated_child`.
 """
 
 import signal
@@ -24,11 +24,11 @@ from .....node.runtime.server import Server
 from .....node.runtime.system.config_files import DiskFiles
 from .....node.runtime.system.log import RedisLog
 from .....slots.hashing import SLOT_COUNT, key_slot
-from .clients import PORT, Argument, Client, Operation, Task
+from .clients import PORT, Argument, Client, SimCoroutine, Task
 from .system.disk import DATA_DIRECTORY, Disk
 from .system.tcp import Socket
 from .system.trio_process import TrioProcess, seed_trio
-from .system.world import CurrentProcess, FirewallRule, Host, Killed, Process, World
+from .system.world import CurrentProcess, FirewallRule, Host, Process, ProcessKilled, World
 
 T = TypeVar("T")
 
@@ -61,7 +61,7 @@ class _Log(RedisLog):
         if process.is_alive and "needs 3 to 6 times as much CPU" not in text:
             # Drop the process ID, role and timestamp.
             line = text.split(" ", 5)[-1].rstrip() if text[:1].isdigit() else text
-            self._node.world.log_line(self._node.name, line, process.time)
+            self._node.world.log_line(self._node.name, line, process.local_time_s)
 
 
 class Node(Host):
@@ -73,14 +73,14 @@ class Node(Host):
         super().__init__(cluster, f"n{number}", f"10.0.0.{number + 1}")
         self.cluster = cluster
         #: Its directives, with underscores instead of hyphens.
-        self.options = {"availability_zone": _ZONES[number % len(_ZONES)], **options}
+        self.directives = {"availability_zone": _ZONES[number % len(_ZONES)], **options}
         self._server: Server | None = None
         self._start_process()
 
     async def _main(self) -> int:
         """Do what `clustrio-server` does, without the parts that affect the real process."""
         config = Config(DiskFiles(), directory=DATA_DIRECTORY)
-        options = {name: value for name, value in self.options.items() if value is not None}
+        options = {name: value for name, value in self.directives.items() if value is not None}
         config.load("\n".join(f"{name.replace('_', '-')} {options[name]}" for name in options))
         log = _Log(self, config.loglevel)
         try:
@@ -96,7 +96,7 @@ class Node(Host):
     def _on_event(self, process: Process, event: ProtocolEvent) -> None:
         if process.is_alive:
             self.is_loaded |= event is PersistenceStep.DATA_LOADED
-            for observer in self.cluster.observers:
+            for observer in self.cluster.event_observers:
                 observer(self, event)
 
     def _start_process(self) -> None:
@@ -114,7 +114,7 @@ class Node(Host):
     def start(self, **options: object) -> None:
         """Start the server again, optionally with changed directives."""
         assert not self.is_up, f"{self.name} is already running"
-        self.options |= options
+        self.directives |= options
         self.log_action("start")
         self._start_process()
 
@@ -132,7 +132,7 @@ class Node(Host):
         """Cut the power. Peers get no answer, and unsynced writes may be lost."""
         self.log_action("power failure")
         self.is_powered_on, self.boot_count = False, self.boot_count + 1
-        self.uptime_s = 10 - self.world.now
+        self.monotonic_offset_s = 10 - self.world.now
         self.process.kill()
         self.disk.lose_power()
 
@@ -141,9 +141,9 @@ class Node(Host):
 
         def crash() -> None:
             (self.power_off if loses_power else self.kill)()
-            raise Killed
+            raise ProcessKilled
 
-        self.disk.crash_at(number, crash)
+        self.disk.schedule_crash_at_change(number, crash)
 
     def terminate(self) -> None:
         """Send SIGTERM."""
@@ -170,7 +170,7 @@ class Node(Host):
         self.start()
         return old
 
-    def move_aof(self, old: str = "appendonlydir", new: str = "moved-away") -> None:
+    def rename_aof_directory(self, old: str = "appendonlydir", new: str = "moved-away") -> None:
         """Rename the AOF directory of the stopped node. Its nodes.conf stays in place."""
         self.log_action(f"{old} is renamed to {new}")
         self.disk.rename(old, new)
@@ -178,14 +178,14 @@ class Node(Host):
     def change_address(self, ip: str) -> None:
         """Move the stopped node to another IP address, and update the DNS zone."""
         self.log_action(f"moves to {ip}")
-        for ips in self.world.names.values():
+        for ips in self.world.dns_records.values():
             ips[:] = [ip if each == self.ip else each for each in ips]
         self.world.hosts[ip] = self.world.hosts.pop(self.ip)
         self.ip = ip
 
     def call(self, *arguments: Argument) -> Any:
         """Send a command to this node, and return its reply or error."""
-        return self.cluster.wait(self.cluster.client.call_node(self.ip, *arguments))
+        return self.cluster.run_to_completion(self.cluster.client.call_node(self.ip, *arguments))
 
     # --- inspection, which takes no virtual time and works while the node is unreachable ----------
 
@@ -206,17 +206,17 @@ class Node(Host):
         return self._server.machine
 
     @contextmanager
-    def inspecting(self) -> Iterator[Machine]:
+    def in_process_context(self) -> Iterator[Machine]:
         """Allow calls into the server that read a clock."""
         time, running, CurrentProcess.process = (
-            self.process.time,
+            self.process.local_time_s,
             CurrentProcess.process,
             self.process,
         )
         try:
             yield self.machine
         finally:
-            self.process.time, CurrentProcess.process = time, running
+            self.process.local_time_s, CurrentProcess.process = time, running
 
     @property
     def cluster_part(self) -> ClusterPart:
@@ -224,19 +224,19 @@ class Node(Host):
         return self.machine.parts[ClusterPart]
 
     @property
-    def gossip(self) -> ClusterState:
+    def gossip_state(self) -> ClusterState:
         """The node's view of the cluster."""
         return self.cluster_part.core.state
 
     @property
     def shard(self) -> Shard:
         """The node's part in a durable shard."""
-        return self.cluster_part.shard
+        return self.cluster_part.durable_shard
 
     @property
     def node_id(self) -> str:
         """The ID of the latest process."""
-        return self.gossip.myself.node_id
+        return self.gossip_state.myself.node_id
 
     @property
     def is_primary(self) -> bool:
@@ -255,12 +255,14 @@ class Node(Host):
         """The running nodes that replicate this one."""
         return [node for node in self.cluster.nodes if node.primary is self]
 
-    def owns(self, key: str) -> bool:
+    def owns_key(self, key: str) -> bool:
         """Return whether the node is running and considers itself the owner of a key's slot."""
-        return self.is_serving and bool(self.gossip.myself.slot_mask >> key_slot(key.encode()) & 1)
+        return self.is_serving and bool(
+            self.gossip_state.myself.slot_mask >> key_slot(key.encode()) & 1
+        )
 
     @property
-    def plan(self) -> tuple[str, str]:
+    def plan_state_and_reason(self) -> tuple[str, str]:
         """The state of the plan and its reason, as in CLUSTER INFO."""
         cluster = self.machine.cluster if self.is_serving else None
         if cluster is None or cluster.planning is None:
@@ -270,7 +272,7 @@ class Node(Host):
 
     def _plan_fields(self) -> dict[str, str]:
         assert self.cluster_part.planning is not None
-        with self.inspecting():
+        with self.in_process_context():
             return {name: str(value) for name, value in self.cluster_part.planning.info_fields()}
 
     @property
@@ -284,22 +286,23 @@ class Node(Host):
         """Why `GET /ready` would fail, or None if it would pass."""
         if not self.is_serving:
             return "down"
-        with self.inspecting() as machine:
+        with self.in_process_context() as machine:
             parts = machine.loading, machine.persistence, machine.replication, machine.cluster
             return not_ready_reason(collect_readiness_state(machine.parts[Shutdown], *parts))
 
     @property
     def is_settled(self) -> bool:
         """Whether the node is ready, and has no plan to carry out."""
-        return not self.not_ready_reason and self.plan[0] in ("done", "off")
+        return not self.not_ready_reason and self.plan_state_and_reason[0] in ("done", "off")
 
     @property
     def has_leftover_keys(self) -> bool:
         """Whether this primary still has to delete keys of other nodes' slots, or to log that."""
-        if not (self.is_serving and self.gossip.myself.is_primary):
+        if not (self.is_serving and self.gossip_state.myself.is_primary):
             return False
         return bool(
-            self.cluster_part.foreign_slots() or self.cluster_part.trimmer.pending_slot_count
+            self.cluster_part.unowned_slots_with_keys()
+            or self.cluster_part.trimmer.pending_slot_count
         )
 
     def info(self, section: str) -> dict[str, str]:
@@ -318,14 +321,15 @@ class Node(Host):
 
     def digest(self) -> bytes:
         """Return the result of DEBUG DIGEST."""
-        with self.inspecting() as machine:
+        with self.in_process_context() as machine:
             return data_digest(machine.keyspace)
 
 
 class Cluster(World):
     """Starts nodes with `cluster-join`. Keyword arguments are directives, with underscores.
 
-    For a classic cluster, pass the directives in `CLASSIC_DIRECTIVES`, and call `create`.
+    For a classic cluster, pass the directives in `CLASSIC_DIRECTIVES`, and call
+    `create_classic_cluster`.
     """
 
     def __init__(
@@ -333,35 +337,37 @@ class Cluster(World):
     ) -> None:
         super().__init__(seed)
         seed_trio(seed)
-        self.options = {
+        self.directives = {
             **DEFAULT_DIRECTIVES,
             "cluster_shards": shards,
             "cluster_replicas": replicas,
         }
-        self.options |= options
+        self.directives |= options
         self.nodes: list[Node] = []
         #: Called with each protocol event of each node. They must not block or change a node.
-        self.observers: list[Callable[[Node, ProtocolEvent], None]] = []
+        self.event_observers: list[Callable[[Node, ProtocolEvent], None]] = []
         #: The end of the latest fault on the link between two nodes, or on a single node.
         self._disturbed_until: dict[frozenset[str], float] = {}
-        self._application = Process(Host(self, "app", "10.0.1.1"))
+        self._client_process = Process(Host(self, "app", "10.0.1.1"))
         self.client = self.new_client()
         for _ in range(shards * (replicas + 1) + spares):
             self.add_node()
 
     def add_node(self, **options: object) -> Node:
         """Start another node, and add it to the DNS name in its `cluster_join`."""
-        node = Node(self, len(self.nodes), self.options | options)
+        node = Node(self, len(self.nodes), self.directives | options)
         self.nodes.append(node)
-        self.names.setdefault(str(node.options["cluster_join"] or DNS_NAME), []).append(node.ip)
+        self.dns_records.setdefault(str(node.directives["cluster_join"] or DNS_NAME), []).append(
+            node.ip
+        )
         return node
 
-    def create(self, replica_counts: Sequence[int]) -> None:
+    def create_classic_cluster(self, replica_counts: Sequence[int]) -> None:
         """Create a classic cluster as `redis-cli --cluster create` does, with a shard per count.
 
         The first nodes become the primaries.
         """
-        self.until(lambda: all(node.is_loaded for node in self.nodes))
+        self.run_until(lambda: all(node.is_loaded for node in self.nodes))
         count = len(replica_counts)
         for number, node in enumerate(self.nodes):
             if number < count:
@@ -378,7 +384,7 @@ class Cluster(World):
 
     def replicate(self, replica: Node, primary: Node) -> None:
         """Send CLUSTER REPLICATE until the replica has heard of its primary."""
-        self.until(lambda: replica.call("CLUSTER", "REPLICATE", primary.node_id) == b"OK")
+        self.run_until(lambda: replica.call("CLUSTER", "REPLICATE", primary.node_id) == b"OK")
 
     def node_at(self, ip: str) -> Node:
         """Return the node that has an address."""
@@ -395,7 +401,7 @@ class Cluster(World):
     ) -> None:
         """Drop or reject the packets from some nodes to others, in that direction only."""
         self.log_line("net", f"== {rule} {list(sources)} -> {list(targets)}")
-        self.rules |= {(a.ip, b.ip): rule for a in sources for b in targets if a is not b}
+        self.firewall_rules |= {(a.ip, b.ip): rule for a in sources for b in targets if a is not b}
 
     def isolate(self, *nodes: Node) -> None:
         """Silently partition some nodes from the rest. Clients still reach all of them."""
@@ -403,10 +409,14 @@ class Cluster(World):
         self.cut(nodes, others)
         self.cut(others, nodes)
 
-    def slow(self, sources: Sequence[Node], targets: Sequence[Node], seconds: float) -> None:
+    def delay_packets(
+        self, sources: Sequence[Node], targets: Sequence[Node], seconds: float
+    ) -> None:
         """Delay the packets from some nodes to others."""
         self.log_line("net", f"== delay {list(sources)} -> {list(targets)} by {seconds:.3f} s")
-        self.delays |= {(a.ip, b.ip): seconds for a in sources for b in targets if a is not b}
+        self.extra_latencies_s |= {
+            (a.ip, b.ip): seconds for a in sources for b in targets if a is not b
+        }
 
     def hold_packets(self, source: Node, target: Node, seconds: float, *, is_bus: bool) -> None:
         """Hold back what one node sends to another, on the bus or on all other connections."""
@@ -422,16 +432,20 @@ class Cluster(World):
         self.log_line("net", f"== reset the data connections between {node} and {peer}")
         self.record_disturbance(node, peer)
         for file in list(node.process.files.values()):
-            if isinstance(file, Socket) and file.remote[0] == peer.ip and not file.is_on_bus:
+            if (
+                isinstance(file, Socket)
+                and file.remote_address[0] == peer.ip
+                and not file.is_on_bus
+            ):
                 file.reset()
 
     def heal(self) -> None:
         """Remove all firewall rules and delays."""
         self.log_line("net", "== healed")
-        for ips in (*self.rules, *self.delays):
+        for ips in (*self.firewall_rules, *self.extra_latencies_s):
             self._disturbed_until[frozenset(ips)] = self.now
-        self.rules.clear()
-        self.delays.clear()
+        self.firewall_rules.clear()
+        self.extra_latencies_s.clear()
 
     def record_disturbance(self, *nodes: Node, seconds: float = 0) -> None:
         """Record a fault that slows down one node, or the link between two, from now on."""
@@ -443,12 +457,12 @@ class Cluster(World):
         ips = {node.ip for node in nodes}
         past = (each for each, until in self._disturbed_until.items() if until >= since)
         return any(node.process.is_paused for node in nodes) or any(
-            map(ips.issuperset, (*self.rules, *self.delays, *past))
+            map(ips.issuperset, (*self.firewall_rules, *self.extra_latencies_s, *past))
         )
 
     # --- waiting ----------------------------------------------------------------------------------
 
-    def until(self, predicate: Callable[[], object], seconds: float = 120) -> bool:
+    def run_until(self, predicate: Callable[[], object], seconds: float = 120) -> bool:
         """Run until a condition holds, checking it every 50 ms. Return False after a timeout."""
         end = self.now + seconds
         while not predicate():
@@ -469,9 +483,13 @@ class Cluster(World):
             b"cluster_state:ok" in _bytes_or_empty(node.call("CLUSTER", "INFO")) for node in nodes
         )
 
-    def status(self) -> str:
+    def unsettled_reason(self) -> str:
         """Describe why the cluster hasn't settled."""
-        plans = dict.fromkeys(": ".join(node.plan) for node in self.nodes if node.plan[1])
+        plans = dict.fromkeys(
+            ": ".join(node.plan_state_and_reason)
+            for node in self.nodes
+            if node.plan_state_and_reason[1]
+        )
         unready = [
             f"{node} isn't ready: {node.not_ready_reason}"
             for node in self.nodes
@@ -481,11 +499,11 @@ class Cluster(World):
 
     def run_until_healthy(self, seconds: float = 120) -> bool:
         """Run until `is_settled_and_healthy` holds."""
-        return self.until(self.is_settled_and_healthy, seconds)
+        return self.run_until(self.is_settled_and_healthy, seconds)
 
-    def wait_for_cleanup(self) -> None:
+    def wait_for_leftover_deletion(self) -> None:
         """Give the primaries time to delete the keys that failed migrations have left behind."""
-        self.until(lambda: not any(node.has_leftover_keys for node in self.nodes), 5)
+        self.run_until(lambda: not any(node.has_leftover_keys for node in self.nodes), 5)
 
     def run_until_logged(self, text: str, seconds: float = 120) -> bool:
         """Run until the moment at which any node logs a line that contains some text."""
@@ -506,13 +524,13 @@ class Cluster(World):
 
     def new_client(self, timeout_s: float = 2.0) -> Client:
         """Return a client with its own connections and its own idea of who owns each slot."""
-        return Client(self._application, lambda: self.names[DNS_NAME], timeout_s)
+        return Client(self._client_process, lambda: self.dns_records[DNS_NAME], timeout_s)
 
-    def spawn(self, operation: Operation[T]) -> Task[T]:
+    def spawn(self, operation: SimCoroutine[T]) -> Task[T]:
         """Start a client operation in the background."""
-        return Task(self._application, operation)
+        return Task(self._client_process, operation)
 
-    def wait(self, operation: Operation[T]) -> T:
+    def run_to_completion(self, operation: SimCoroutine[T]) -> T:
         """Run until a client operation is complete, and return its result."""
         task = self.spawn(operation)
         if not self.run(3600, lambda: task.is_done):
@@ -521,11 +539,11 @@ class Cluster(World):
 
     def call(self, command: str, key: str, *arguments: Argument) -> Any:
         """Send a command to the owner of its key, with retries. Return the reply or error."""
-        return self.wait(self.client.call_with_retries(command, key, *arguments))
+        return self.run_to_completion(self.client.call_with_retries(command, key, *arguments))
 
     def owner(self, key: str) -> Node:
         """Return the running node that owns a key."""
-        (owner,) = [node for node in self.nodes if node.owns(key)]
+        (owner,) = [node for node in self.nodes if node.owns_key(key)]
         return owner
 
     def write_keys(self, count: int, prefix: str = "key") -> list[str]:

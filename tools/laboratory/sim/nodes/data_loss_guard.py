@@ -22,7 +22,7 @@ class DataLossGuard:
             return False
         if not (node.is_up and node.is_loaded):
             return False
-        if node.shard.is_enabled and not (
+        if node.shard.is_durable_mode_on and not (
             self._keeps_quorum_without(node) and self._is_replicated_elsewhere(node)
         ):
             return False
@@ -35,7 +35,7 @@ class DataLossGuard:
             tag: stored_writes.tokens_in_memory(node, tag) for tag in stored_writes.TRACKED_TAGS
         }
         if not node.is_primary:
-            needed = {tag: needed[tag] & self._ledger.required[tag] for tag in needed}
+            needed = {tag: needed[tag] & self._ledger.required_tokens_by_tag[tag] for tag in needed}
         primary = node.primary or node
         return any(
             all(
@@ -48,24 +48,24 @@ class DataLossGuard:
 
     def _keeps_quorum_without(self, node: Node) -> bool:
         """Return whether every durable shard, in every node's view, can do without one vote."""
-        nodes, config = self._cluster.nodes, node.shard.config
+        nodes, config = self._cluster.nodes, node.shard.latest_shard_record
         if not all(other.is_up and other.is_loaded for other in nodes):
             return False
-        if config is not None and config.witness is not None and _may_be_ahead(node):
+        if config is not None and config.witness is not None and _witness_may_consider_ahead(node):
             return False
         # While the members change, the previous record may be the last one that is committed.
         count = 1 if self._cluster.is_settled else 2
         for member in filter(None, (other.shard.member for other in nodes)):
-            if not member.state.has_data and member.state.history:
+            if not member.state.has_complete_data and member.state.config_history:
                 return False
-            for entry in member.state.history[-count:]:
+            for entry in member.state.config_history[-count:]:
                 voters = entry.config.voters
                 if node.node_id in voters and len(voters) <= entry.config.quorum:
                     return False
         return True
 
 
-def _may_be_ahead(node: Node) -> bool:
+def _witness_may_consider_ahead(node: Node) -> bool:
     """Return whether a witness may consider this member ahead, and so vote for no other."""
     member = (node.primary or node).shard.member
     leading = None if member is None else member.state.primary_state

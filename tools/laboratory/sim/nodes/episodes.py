@@ -11,71 +11,81 @@ from typing import Final, TypeVar
 
 from .....node.protocol_events import PersistenceStep
 from ..verdict import NotConverged, Violation
-from .checks.all import Checks
+from .checks.all import InvariantChecks
 from .checks.stored_writes import TRACKED_TAGS
 from .clients import PORT
 from .cluster import Cluster, Node
-from .faults import FAULTS, Faults
+from .faults import FAULT_DESCRIPTIONS, FaultInjector
 from .load import ClientLoad
-from .operators import Operator
+from .operators import SlotMigrationOperator
 from .swarm import ClusterKind, Settings
 from .system.world import FirewallRule
-from .triggers import MIGRATION_STEPS, FaultTriggers
+from .triggers import RISKY_MIGRATION_EVENT_NAMES, FaultTriggers
 
 F = TypeVar("F", bound=Callable[..., None])
 
 #: For each episode: its method, its weight, and whether it needs a healthy cluster.
-_EPISODES: Final[dict[str, tuple[Callable[["Episodes", str, Node], None], float, bool]]] = {}
+_EPISODE_REGISTRY: Final[
+    dict[str, tuple[Callable[["FaultEpisodeRunner", str, Node], None], float, bool]]
+] = {}
 #: The weight of an episode with one or two random faults.
 _RANDOM_FAULTS_WEIGHT: Final = 9
 #: A forgotten node is banned for a minute.
 _FORGET_BAN_S: Final = 62
 
 
-def _episode(weight: float, *, needs_healthy_cluster: bool = False) -> Callable[[F], F]:
+def _register_episode(weight: float, *, needs_healthy_cluster: bool = False) -> Callable[[F], F]:
     """Declare an episode. The first line of its docstring appears in `--help`."""
 
     def declare(method: F) -> F:
-        _EPISODES[method.__name__.replace("_", "-")] = method, weight, needs_healthy_cluster
+        _EPISODE_REGISTRY[method.__name__.replace("_", "-")] = method, weight, needs_healthy_cluster
         return method
 
     return declare
 
 
-class Episodes:
+class FaultEpisodeRunner:
     """Plays episodes on one cluster. Each one takes a tag, and the primary that owns its slot."""
 
     def __init__(
-        self, cluster: Cluster, settings: Settings, checks: Checks, load: ClientLoad
+        self, cluster: Cluster, settings: Settings, checks: InvariantChecks, load: ClientLoad
     ) -> None:
         self._cluster, self._settings, self._checks, self._load = cluster, settings, checks, load
-        self._timeout_s = settings.timeout_s
+        self._timeout_s = settings.node_timeout_s
         self._rng = Random(f"episodes {cluster.seed}")
-        self.faults = Faults(cluster, settings, checks)
-        self.operator = Operator(cluster, settings, checks, load)
+        self.faults = FaultInjector(cluster, settings, checks)
+        self.operator = SlotMigrationOperator(cluster, settings, checks, load)
         self.triggers = FaultTriggers(cluster, self.faults, load)
 
-    def play(self, *, prefers_healthy_start: bool = False) -> bool:
+    def run_random_episode(self, *, prefers_healthy_start: bool = False) -> bool:
         """Play one random episode. Return False if it doesn't apply to this cluster."""
-        rng, names = self._rng, self.faults.filter_enabled(_EPISODES)
+        rng, names = self._rng, self.faults.filter_enabled(_EPISODE_REGISTRY)
         if prefers_healthy_start:
-            names = [name for name in names if _EPISODES[name][2]]
-        weights = [_EPISODES[name][1] for name in names]
+            names = [name for name in names if _EPISODE_REGISTRY[name][2]]
+        weights = [_EPISODE_REGISTRY[name][1] for name in names]
         (name,) = rng.choices(
             [*names, ""], [*weights, 1e-9 if prefers_healthy_start else _RANDOM_FAULTS_WEIGHT]
         )
-        method, _, needs_healthy_cluster = _EPISODES.get(
-            name, (Episodes._inject_random_faults, 0, False)
+        method, _, needs_healthy_cluster = _EPISODE_REGISTRY.get(
+            name, (FaultEpisodeRunner._inject_random_faults, 0, False)
         )
         if needs_healthy_cluster and not self._wait_for_recovery():
-            method, name, needs_healthy_cluster = Episodes._inject_random_faults, "", False
+            method, name, needs_healthy_cluster = (
+                FaultEpisodeRunner._inject_random_faults,
+                "",
+                False,
+            )
         if not needs_healthy_cluster:
             self.operator.is_paused = False
             self.triggers.arm(rng.choice([0, 1, 2]))
         tag = rng.choice(TRACKED_TAGS)
-        owners = [node for node in self._cluster.nodes if node.is_primary and node.owns(tag)]
+        owners = [node for node in self._cluster.nodes if node.is_primary and node.owns_key(tag)]
         primary = rng.choice(owners or self._cluster.nodes)
-        if not needs_healthy_cluster and rng.random() < 0.4 and primary.plan[0] == "done":
+        if (
+            not needs_healthy_cluster
+            and rng.random() < 0.4
+            and primary.plan_state_and_reason[0] == "done"
+        ):
             self.faults.reshape(primary)
         self._cluster.log_line("app", f"== episode: {name or 'random faults'} in {tag}")
         started_s = self._cluster.now
@@ -90,10 +100,10 @@ class Episodes:
         for node in cluster.nodes:
             if node.disk.is_crash_armed:
                 node.disk.repair()
-        if not cluster.until(self.is_healthy_and_idle, seconds or 4 * self._timeout_s + 1):
+        if not cluster.run_until(self.is_healthy_and_idle, seconds or 4 * self._timeout_s + 1):
             return False
-        if self._checks.owners is not None:
-            self._checks.owners.promotions.record_fault_free()
+        if self._checks.slot_owner_checks is not None:
+            self._checks.slot_owner_checks.promotions.record_fault_free()
         return True
 
     def is_healthy_and_idle(self) -> bool:
@@ -107,9 +117,11 @@ class Episodes:
             return False
         if any(map(self._checks.ledger.has_disk_fault, nodes)):
             return False
-        owners = self._checks.owners
+        owners = self._checks.slot_owner_checks
         if owners and self._settings.kind is ClusterKind.CLASSIC:
-            has_open_slots = any(n.gossip.migrating_to or n.gossip.importing_from for n in nodes)
+            has_open_slots = any(
+                n.gossip_state.migrating_to or n.gossip_state.importing_from for n in nodes
+            )
             if has_open_slots or not all(map(owners.can_migrate_cleanly, TRACKED_TAGS)):
                 return False
         self.resume_planner()
@@ -118,16 +130,20 @@ class Episodes:
     def resume_planner(self) -> None:
         """Declare the shape again if a manual change has paused the planner."""
         for node in self._cluster.nodes:
-            if "ten minutes" in node.plan[1]:
+            if "ten minutes" in node.plan_state_and_reason[1]:
                 node.call("CLUSTER", "SHAPE", *self.faults.shape)
                 return
 
-    def accept_losses(self) -> None:
+    def give_up_on_lost_disks(self) -> None:
         """Stop waiting for disks that will never return, if the plan says that it is blocked."""
         nodes = self._cluster.nodes
-        if any(node.plan[0] == "blocked" and "cluster-give-up" in node.plan[1] for node in nodes):
+        if any(
+            node.plan_state_and_reason[0] == "blocked"
+            and "cluster-give-up" in node.plan_state_and_reason[1]
+            for node in nodes
+        ):
             for node in nodes:
-                node.options["cluster_give_up"] = "auto"
+                node.directives["cluster_give_up"] = "auto"
                 node.call("CONFIG", "SET", "cluster-give-up", "auto")
 
     def _write_until_success(self, tag: str, since_s: float, seconds: float) -> bool:
@@ -141,7 +157,7 @@ class Episodes:
                 self._load.write(tag)
             return False
 
-        return self._cluster.until(is_written, seconds)
+        return self._cluster.run_until(is_written, seconds)
 
     def _require_writes_resume(self, tag: str, since_s: float, after: str) -> None:
         # A new primary isn't replaced for a while, and a replica reconnects only once a second.
@@ -152,39 +168,43 @@ class Episodes:
     def _make_replicas_lag(self, tag: str, primary: Node, seconds: float) -> None:
         """Make the logs of a shard differ, because otherwise a failover tests little."""
         rng, replicas = self._rng, primary.replicas
-        if replicas and rng.random() < 0.6 and self.faults.filter_enabled(_EPISODES):
+        if replicas and rng.random() < 0.6 and self.faults.filter_enabled(_EPISODE_REGISTRY):
             lagging = rng.sample(replicas, rng.randint(1, len(replicas)))
             self.faults.hold_packets(primary, lagging, seconds, is_bus=False)
         self._load.send_burst(tag, 6)
         self._cluster.run(self._cluster.latency_s * rng.uniform(2, 12))
 
-    def _successor(self, tag: str, primary: Node) -> Node | None:
+    def _new_slot_owner(self, tag: str, primary: Node) -> Node | None:
         others = self.faults.other_nodes(primary)
-        return next((node for node in others if node.is_primary and node.owns(tag)), None)
+        return next((node for node in others if node.is_primary and node.owns_key(tag)), None)
 
-    def _can_replace(self, primary: Node) -> bool:
+    def _can_elect_successor(self, primary: Node) -> bool:
         """Return whether the other nodes could elect a successor without a primary."""
-        config = primary.shard.config
-        voters = primary.gossip.voters if config is None else config.voters
+        config = primary.shard.latest_shard_record
+        voters = primary.gossip_state.voters if config is None else config.voters
         return bool(primary.replicas) and len(voters) >= 3
 
-    def _is_stalled(self, replica: Node) -> bool:
+    def _is_replica_stalled(self, replica: Node) -> bool:
         """Return whether a replica is missing writes, and has received nothing for a while."""
         primary = replica.primary
         if primary is None or not primary.is_serving:
             return False
-        with replica.inspecting() as machine:
+        with replica.in_process_context() as machine:
             silence_ms, offset = (
-                replica.cluster_part.stream_silence_ms(),
+                replica.cluster_part.current_primary_silence_ms(),
                 machine.replication.offset,
             )
-        is_behind = offset < primary.machine.replication.lineage.written_offset
+        is_behind = offset < primary.machine.replication.lineage.last_write_offset
         return is_behind and (silence_ms or 0) > 1000 * (self._timeout_s + 1)
 
     # --- aimed episodes ---------------------------------------------------------------------------
 
     def _inject_random_faults(self, tag: str, primary: Node) -> None:
-        rng, cluster, kinds = self._rng, self._cluster, self.faults.filter_enabled(FAULTS)
+        rng, cluster, kinds = (
+            self._rng,
+            self._cluster,
+            self.faults.filter_enabled(FAULT_DESCRIPTIONS),
+        )
         started_s = cluster.now
         self._make_replicas_lag(tag, primary, self._timeout_s * rng.uniform(0.1, 2))
         for node in (primary, rng.choice(cluster.nodes))[: rng.choice([1, 1, 2]) if kinds else 0]:
@@ -193,16 +213,16 @@ class Episodes:
         # Go on as soon as the shard serves again, so that the next fault has something to hit.
         self._write_until_success(tag, started_s + 0.2 * self._timeout_s, 3 * self._timeout_s)
 
-    @_episode(3)
+    @_register_episode(3)
     def lagging_failover(self, tag: str, primary: Node) -> None:
         """a manual failover to a replica that may be lagging, followed by other faults"""
         lag_s = self._rng.choice([0.1, 0.1, 0.8])
         self._make_replicas_lag(tag, primary, lag_s)
         self.faults.inject("failover", primary)
         self._cluster.run(lag_s + 0.1)
-        self._inject_random_faults(tag, self._successor(tag, primary) or primary)
+        self._inject_random_faults(tag, self._new_slot_owner(tag, primary) or primary)
 
-    @_episode(5)
+    @_register_episode(5)
     def isolate_primary(self, tag: str, primary: Node) -> None:
         """a primary is cut off until it is replaced, and then maybe its successor"""
         rng, cluster, timeout_s = self._rng, self._cluster, self._timeout_s
@@ -215,13 +235,13 @@ class Episodes:
             )
         self._isolate_primary(primary)
         self._load.send_burst(tag, 8)
-        cluster.until(lambda: self._successor(tag, primary), 4 * timeout_s)
+        cluster.run_until(lambda: self._new_slot_owner(tag, primary), 4 * timeout_s)
         if rng.random() < 0.7:
             self._write_until_success(tag, cluster.now, 2 * timeout_s)
             cluster.run(timeout_s * rng.choice([0.05, 0.05, 1.5]))
         cluster.heal()
         primary.resume()
-        successor = self._successor(tag, primary)
+        successor = self._new_slot_owner(tag, primary)
         if successor is not None and rng.random() < (0.8 if timeout_s > 5 else 0.25):
             cluster.cut([primary], [successor])
             cluster.cut([successor], [primary])
@@ -253,37 +273,37 @@ class Episodes:
             cluster.cut(others, [primary], rule)
             cluster.cut([primary] if method != "refuse" else [], others, rule)
 
-    @_episode(3)
+    @_register_episode(3)
     def interrupted_migration(self, tag: str, primary: Node) -> None:
         """a fault at one step of a migration, and then maybe a failover of either shard"""
         cluster, rng, operator = self._cluster, self._rng, self.operator
-        self.triggers.arm(1, MIGRATION_STEPS)
+        self.triggers.arm(1, RISKY_MIGRATION_EVENT_NAMES)
         if operator.can_migrate and not operator.is_busy:
             cluster.spawn(operator.migrate(tag, by_keys=False))
         elif len(self._settings.layout.shapes) > 1:
             self.faults.reshape(primary)
         else:
             return
-        cluster.until(lambda: self._successor(tag, primary), 0.5 + self._timeout_s**0.5)
+        cluster.run_until(lambda: self._new_slot_owner(tag, primary), 0.5 + self._timeout_s**0.5)
         if rng.random() < 0.6:
-            victim = rng.choice([primary, self._successor(tag, primary) or primary])
+            victim = rng.choice([primary, self._new_slot_owner(tag, primary) or primary])
             self.faults.inject(rng.choice(["failover", "failover", "kill"]), victim)
         self._write_until_success(tag, cluster.now + 0.1, 3 * self._timeout_s)
 
-    @_episode(3, needs_healthy_cluster=True)
+    @_register_episode(3, needs_healthy_cluster=True)
     def split_handover(self, tag: str, primary: Node) -> None:
         """the source and the target of a migration are cut off from a majority together"""
         cluster, replicas = self._cluster, primary.replicas
-        if not self.operator.can_migrate or len(primary.gossip.voters) < 5:
+        if not self.operator.can_migrate or len(primary.gossip_state.voters) < 5:
             return
-        self.triggers.arm(1, MIGRATION_STEPS[:3], ["isolate-two"])
+        self.triggers.arm(1, RISKY_MIGRATION_EVENT_NAMES[:3], ["isolate-two"])
         cluster.spawn(self.operator.migrate(tag, by_keys=False))
-        cluster.until(lambda: any(n.is_primary for n in replicas), 4 * self._timeout_s)
+        cluster.run_until(lambda: any(n.is_primary for n in replicas), 4 * self._timeout_s)
         for replica in filter(lambda node: node.is_primary, replicas):
             self._load.send_to_node(replica, tag)
         self._write_until_success(tag, cluster.now + 0.1, 3 * self._timeout_s)
 
-    @_episode(1.5, needs_healthy_cluster=True)
+    @_register_episode(1.5, needs_healthy_cluster=True)
     def idle_partition(self, tag: str, primary: Node) -> None:
         """a replica with all the data is cut off from only its primary, while no client writes"""
         cluster, rng, replicas = self._cluster, self._rng, primary.replicas
@@ -302,7 +322,7 @@ class Episodes:
         cluster.run(0.2 * self._timeout_s)
         cluster.heal()
 
-    @_episode(1.5, needs_healthy_cluster=True)
+    @_register_episode(1.5, needs_healthy_cluster=True)
     def lagging_replica(self, tag: str, primary: Node) -> None:
         """one replica falls behind, and then the primary fails or restarts"""
         rng, cluster, replicas = self._rng, self._cluster, primary.replicas
@@ -315,13 +335,13 @@ class Episodes:
             self.faults.inject(rng.choice(["kill", "restart", "power", "pause"]), primary)
             self._write_until_success(tag, cluster.now, 4 * self._timeout_s)
 
-    @_episode(1.5, needs_healthy_cluster=True)
+    @_register_episode(1.5, needs_healthy_cluster=True)
     def stale_restart(self, tag: str, primary: Node) -> None:
         """a replica misses writes while it is down, and then its shard restarts, minus a disk"""
         rng, cluster, shard = self._rng, self._cluster, [primary, *primary.replicas]
         if self._settings.kind is ClusterKind.DURABLE or len(shard) < 2:
             return
-        self.faults.kept_down += shard
+        self.faults.nodes_awaiting_restart += shard
         rng.choice(shard[1:]).kill()
         self._load.send_burst(tag, 10)
         cluster.run(0.4)
@@ -331,7 +351,7 @@ class Episodes:
                 rng.choice([node.kill, node.power_off])()
         old_disk = primary.swap_disk() if loses_disk else None
         for node in shard:
-            self.faults.kept_down.remove(node)
+            self.faults.nodes_awaiting_restart.remove(node)
             if not node.is_up:
                 node.start()
         self._write_until_success(tag, cluster.now, 6 * self._timeout_s + 3)
@@ -341,7 +361,7 @@ class Episodes:
             self._load.is_paused = False
             primary.swap_disk(old_disk)
 
-    @_episode(0.3, needs_healthy_cluster=True)
+    @_register_episode(0.3, needs_healthy_cluster=True)
     def empty_disks(self, tag: str, primary: Node) -> None:
         """all nodes of a shard restart with empty disks, and later with their old ones"""
         cluster, shard = self._cluster, [primary, *primary.replicas]
@@ -352,33 +372,35 @@ class Episodes:
             and has_other_shard
         ):
             disks = [node.swap_disk() for node in shard]
-            cluster.run(self.faults.duration() + 2 * self._timeout_s)
+            cluster.run(self.faults.random_duration_s() + 2 * self._timeout_s)
             for node, disk in zip(shard, disks, strict=True):
                 node.swap_disk(disk)
 
     # --- calm episodes ----------------------------------------------------------------------------
 
-    @_episode(2, needs_healthy_cluster=True)
+    @_register_episode(2, needs_healthy_cluster=True)
     def lasting_fault(self, tag: str, primary: Node) -> None:
         """one node is unreachable or dead until writes have resumed, which they must"""
         cluster, rng = self._cluster, self._rng
-        if not self._can_replace(primary):
+        if not self._can_elect_successor(primary):
             return
         # After a partition, TCP may back off for longer than the bus takes to recover. A replica
         # that is known to be missing writes for that long rightly waits for its primary.
-        if not cluster.until(lambda: not any(map(self._is_stalled, primary.replicas)), 15):
+        if not cluster.run_until(
+            lambda: not any(map(self._is_replica_stalled, primary.replicas)), 15
+        ):
             raise NotConverged("progress", f"a replica of {primary} receives no writes")
         victim = rng.choice([primary, primary, primary, rng.choice(primary.replicas)])
         method, started_s = rng.choice(["isolated", "deaf", "killed"]), cluster.now
         if method == "killed":
-            self.faults.kept_down.append(victim)
+            self.faults.nodes_awaiting_restart.append(victim)
             victim.kill()
         else:
             cluster.cut(self.faults.other_nodes(victim), [victim])
             cluster.cut([victim] if method == "isolated" else [], self.faults.other_nodes(victim))
         if victim is primary:
             limit_s = 5 * self._timeout_s + 3
-            if not cluster.until(lambda: self._successor(tag, primary), limit_s):
+            if not cluster.run_until(lambda: self._new_slot_owner(tag, primary), limit_s):
                 raise NotConverged("progress", f"{victim} is {method}, but wasn't replaced")
         self._require_writes_resume(
             tag, max(cluster.now, started_s + self._timeout_s), f"{victim} was {method}"
@@ -389,9 +411,9 @@ class Episodes:
                 raise Violation("split brain", f"{primary} still serves reads in a minority")
         cluster.heal()
         if method == "killed":
-            self.faults.kept_down.remove(victim)
+            self.faults.nodes_awaiting_restart.remove(victim)
 
-    @_episode(1.5, needs_healthy_cluster=True)
+    @_register_episode(1.5, needs_healthy_cluster=True)
     def migrate(self, tag: str, primary: Node) -> None:
         """a slot migration or a new shape without faults, during which no request may fail"""
         cluster, load, started_s = self._cluster, self._load, self._cluster.now
@@ -406,15 +428,15 @@ class Episodes:
             load.pause()
             load.is_paused, started_s = False, cluster.now
             task = cluster.spawn(self.operator.migrate(tag))
-            cluster.until(lambda: task.is_done, 10 * self._timeout_s + 10)
-            if not (task.is_done and task.result and task.result.owns(tag)):
+            cluster.run_until(lambda: task.is_done, 10 * self._timeout_s + 10)
+            if not (task.is_done and task.result and task.result.owns_key(tag)):
                 raise NotConverged("migration", f"{tag} couldn't be migrated without faults")
             cluster.run(20 * cluster.latency_s)
         for at_s, _, error in load.errors:
             if at_s > started_s and not str(error).startswith("TRYAGAIN"):
                 raise Violation("availability", f"a request failed during a migration: {error}")
 
-    @_episode(2, needs_healthy_cluster=True)
+    @_register_episode(2, needs_healthy_cluster=True)
     def planned_failover(self, tag: str, primary: Node) -> None:
         """CLUSTER FAILOVER without faults, maybe during a migration, which may lose nothing"""
         cluster, rng = self._cluster, self._rng
@@ -427,23 +449,23 @@ class Episodes:
                 primary = rng.choice([node for node in cluster.nodes if node.replicas])
             self._load.send_burst(tag, 10)
             replica = rng.choice(primary.replicas)
-            self.faults.send(replica, "CLUSTER", "FAILOVER")
-            if cluster.until(lambda: replica.is_primary, 5):
+            self.faults.send_operator_command(replica, "CLUSTER", "FAILOVER")
+            if cluster.run_until(lambda: replica.is_primary, 5):
                 self._require_writes_resume(tag, cluster.now, "a manual failover")
             elif not self.operator.can_migrate:
                 raise NotConverged("progress", f"the manual failover to {replica} didn't happen")
 
-    @_episode(3, needs_healthy_cluster=True)
+    @_register_episode(3, needs_healthy_cluster=True)
     def open_slot(self, tag: str, primary: Node) -> None:
         """a manual failover or restart while a slot is open, which may lose nothing"""
         cluster, rng, operator = self._cluster, self._rng, self.operator
         if self._settings.kind is not ClusterKind.CLASSIC:
             return
         with self._checks.ledger.forbid_losses("a key-by-key migration"):
-            operator.keeps_slot_open = True
+            operator.should_leave_slot_open = True
             cluster.spawn(operator.migrate(tag, by_keys=True))
-            cluster.until(lambda: operator.is_keeping_slot_open, 2)
-            states = {node: node.gossip for node in cluster.nodes}
+            cluster.run_until(lambda: operator.is_keeping_slot_open, 2)
+            states = {node: node.gossip_state for node in cluster.nodes}
             ends = [
                 node for node, each in states.items() if each.migrating_to or each.importing_from
             ]
@@ -454,33 +476,33 @@ class Episodes:
                 replica = rng.choice(node.replicas)
                 if rng.random() < 0.4:
                     self._stop_and_start(tag, [replica])
-                    cluster.until(lambda: not replica.not_ready_reason, 5)
+                    cluster.run_until(lambda: not replica.not_ready_reason, 5)
                     cluster.run(0.1)
-                self.faults.send(replica, "CLUSTER", "FAILOVER")
+                self.faults.send_operator_command(replica, "CLUSTER", "FAILOVER")
             # Keys in other nodes' slots are deleted two seconds after a start or a promotion.
             cluster.run(rng.choice([0.5, 2.5]))
-            operator.keeps_slot_open = False
+            operator.should_leave_slot_open = False
             self._require_recovery("a key-by-key migration")
 
-    @_episode(1, needs_healthy_cluster=True)
+    @_register_episode(1, needs_healthy_cluster=True)
     def rolling_restart(self, tag: str, primary: Node) -> None:
         """the nodes of a shard restart in turn, waiting for /ready, which may lose nothing"""
         cluster = self._cluster
-        if not (self._can_replace(primary) or self._settings.has_aof):
+        if not (self._can_elect_successor(primary) or self._settings.has_aof):
             return
         with self._checks.ledger.forbid_losses("a rolling restart"):
             for node in self._rng.sample([primary, *primary.replicas], 1 + len(primary.replicas)):
-                first = len(self._load.records)
-                is_redundant = node.primary is not None and self._can_replace(node.primary)
+                first = len(self._load.append_records)
+                is_redundant = node.primary is not None and self._can_elect_successor(node.primary)
                 self._stop_and_start(tag, [node])
-                if not cluster.until(
+                if not cluster.run_until(
                     lambda: self._write_until_ready(tag), 5 * self._timeout_s + 12
                 ):
                     raise NotConverged(
                         "progress", f"{node} isn't ready again: {node.not_ready_reason}"
                     )
                 if is_redundant and self._settings.kind is ClusterKind.DURABLE:
-                    self._check_latency(tag, first)
+                    self._check_writes_not_delayed(tag, first)
 
     def _write_until_ready(self, tag: str) -> bool:
         if self._rng.random() < 0.5 / self._timeout_s:
@@ -488,32 +510,32 @@ class Episodes:
         return not any(node.not_ready_reason for node in self._cluster.nodes)
 
     def _stop_and_start(self, tag: str, nodes: list[Node]) -> None:
-        self.faults.kept_down += nodes
+        self.faults.nodes_awaiting_restart += nodes
         self._load.send_burst(tag, 10)
         for node in nodes:
             node.terminate()
-        if not self._cluster.until(lambda: not any(node.is_up for node in nodes), 15):
+        if not self._cluster.run_until(lambda: not any(node.is_up for node in nodes), 15):
             raise NotConverged("progress", "a node doesn't exit after SIGTERM")
         for node in nodes:
             self._load.write(tag)
             self._cluster.run(0.02)
-            self.faults.kept_down.remove(node)
+            self.faults.nodes_awaiting_restart.remove(node)
             node.start()
 
-    def _check_latency(self, tag: str, first: int) -> None:
+    def _check_writes_not_delayed(self, tag: str, first: int) -> None:
         """Check that a member that shut down and returned didn't delay any write."""
         limit_s = 0.3 * self._timeout_s + 40 * self._cluster.latency_s
-        for record in self._load.records[first:]:
+        for record in self._load.append_records[first:]:
             seconds = record.ended_s - record.started_s
             if record.key.startswith(tag) and record.is_write and seconds > limit_s:
                 raise NotConverged("latency", f"{record} took {seconds:.3f} s during a restart")
 
-    @_episode(0.7, needs_healthy_cluster=True)
+    @_register_episode(0.7, needs_healthy_cluster=True)
     def full_restart(self, tag: str, primary: Node) -> None:
         """all nodes shut down and start again, which may lose nothing"""
         if not self._settings.has_aof:
             return
-        self._cluster.wait_for_cleanup()
+        self._cluster.wait_for_leftover_deletion()
         counts, set_aside = self.triggers.event_counts, PersistenceStep.KEYS_SET_ASIDE.value
         before = counts[set_aside]
         with self._checks.ledger.forbid_losses("a restart of the cluster"):
@@ -521,26 +543,27 @@ class Episodes:
             self._require_recovery("a restart of the cluster")
         if counts[set_aside] > before:
             text = f"{counts[set_aside] - before} files were written"
-            self._checks.report.fail("needless set-aside", text)
+            self._checks.violation_reporter.fail("needless set-aside", text)
 
-    @_episode(0.7, needs_healthy_cluster=True)
+    @_register_episode(0.7, needs_healthy_cluster=True)
     def replace_machine(self, tag: str, primary: Node) -> None:
         """a machine dies, and a new one takes its place"""
         cluster, node = self._cluster, self._rng.choice([primary, *primary.replicas])
         if not (
-            self._can_replace(primary) and self.faults.data_loss_guard.try_permit_data_loss(node)
+            self._can_elect_successor(primary)
+            and self.faults.data_loss_guard.try_permit_data_loss(node)
         ):
             return
         old_id = node.node_id
-        self.faults.kept_down.append(node)
+        self.faults.nodes_awaiting_restart.append(node)
         node.power_off()
         self._require_writes_resume(tag, cluster.now + self._timeout_s, f"{node} died")
-        if node.options.get("cluster_replace_after") == 4:
-            node.options["cluster_announce_human_nodename"] = f"new-{cluster.now:.0f}"
+        if node.directives.get("cluster_replace_after") == 4:
+            node.directives["cluster_announce_human_nodename"] = f"new-{cluster.now:.0f}"
         node.swap_disk()
-        self.faults.kept_down.remove(node)
+        self.faults.nodes_awaiting_restart.remove(node)
         if self._settings.kind is ClusterKind.CLASSIC:
-            cluster.until(lambda: node.is_loaded)
+            cluster.run_until(lambda: node.is_loaded)
             for other in self.faults.other_nodes(node):
                 other.call("CLUSTER", "FORGET", old_id)
                 other.call("CLUSTER", "MEET", node.ip, PORT)
@@ -548,18 +571,18 @@ class Episodes:
 
     def _require_recovery(self, operation: str) -> None:
         if not self._wait_for_recovery(10 * self._timeout_s + 20):
-            raise NotConverged("progress", f"after {operation}: {self._cluster.status()}")
+            raise NotConverged("progress", f"after {operation}: {self._cluster.unsettled_reason()}")
 
 
 def _is_healthy(node: Node) -> bool:
     """Return whether a node serves, and has working links to all nodes that it has heard of."""
-    state = node.gossip
+    state = node.gossip_state
     has_links = all(other.is_linked and not other.is_failing for other in state.other_nodes())
-    is_idle = state.manual is None and not node.shard.slots.moves.is_active
-    return has_links and is_idle and node.cluster_part.view.is_healthy
+    is_idle = state.manual_failover is None and not node.shard.slots.migrations.is_active
+    return has_links and is_idle and node.cluster_part.routing_state.is_healthy
 
 
 #: The description of each episode.
-EPISODES: Final[Mapping[str, str]] = {
-    name: str(method.__doc__) for name, (method, _, _) in _EPISODES.items()
+EPISODE_DESCRIPTIONS: Final[Mapping[str, str]] = {
+    name: str(method.__doc__) for name, (method, _, _) in _EPISODE_REGISTRY.items()
 }

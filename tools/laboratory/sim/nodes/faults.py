@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 from typing import Any, Final, TypeVar
 
-from .checks.all import Checks
-from .clients import Argument, Operation
+from .checks.all import InvariantChecks
+from .clients import Argument, SimCoroutine
 from .cluster import Cluster, Node
 from .data_loss_guard import DataLossGuard
 from .swarm import ClusterKind, Settings
@@ -24,21 +24,21 @@ _LINK_FAULTS: Final[set[str]] = set()
 _SUPERVISOR_INTERVAL_S: Final = 0.1
 
 
-def _fault(method: F) -> F:
+def _register_fault(method: F) -> F:
     """Declare a kind of fault. The first line of its docstring appears in `--help`."""
     _FAULT_METHODS[method.__name__.replace("_", "-")] = method
     return method
 
 
-def _link_fault(method: F) -> F:
+def _register_link_fault(method: F) -> F:
     _LINK_FAULTS.add(method.__name__.replace("_", "-"))
-    return _fault(method)
+    return _register_fault(method)
 
 
-class Faults:
+class FaultInjector:
     """Injects faults into one cluster."""
 
-    def __init__(self, cluster: Cluster, settings: Settings, checks: Checks) -> None:
+    def __init__(self, cluster: Cluster, settings: Settings, checks: InvariantChecks) -> None:
         self._cluster, self._settings = cluster, settings
         self._checks, self._ledger = checks, checks.ledger
         self.data_loss_guard = DataLossGuard(cluster, checks.ledger)
@@ -48,8 +48,8 @@ class Faults:
         self.is_stopped = False
         self._active_count = 0
         #: The nodes that are down, and whose restart is already taken care of.
-        self.kept_down: list[Node] = []
-        cluster.spawn(self._supervise())
+        self.nodes_awaiting_restart: list[Node] = []
+        cluster.spawn(self._restart_exited_nodes())
 
     def filter_enabled(self, kinds: Iterable[str]) -> list[str]:
         """Return those of some faults that this run uses."""
@@ -76,10 +76,10 @@ class Faults:
         """Whether all faults have ended, and all nodes are running."""
         return not self._active_count and all(node.is_up for node in self._cluster.nodes)
 
-    def duration(self) -> float:
+    def random_duration_s(self) -> float:
         """Draw the length of a fault."""
         timeouts = self.rng.choice([0.05, 0.3, 1, 2.5]) * self.rng.uniform(0.5, 1.5)
-        return timeouts * self._settings.timeout_s
+        return timeouts * self._settings.node_timeout_s
 
     def _schedule_fault_end(
         self, seconds: float, end: Callable[..., object], *arguments: Any
@@ -91,23 +91,25 @@ class Faults:
         self._active_count += 1
         self._cluster.call_at(self._cluster.now + seconds, call)
 
-    def _supervise(self) -> Operation[None]:
+    def _restart_exited_nodes(self) -> SimCoroutine[None]:
         while True:
             for node in self._cluster.nodes:
-                if not node.is_up and node not in self.kept_down:
+                if not node.is_up and node not in self.nodes_awaiting_restart:
                     code = node.process.exit_code
                     if code and not self._ledger.has_disk_fault(node):
-                        self._checks.report.fail("exit", f"{node} exited with code {code}")
-                    self._restart_after(self.duration(), node)
+                        self._checks.violation_reporter.fail(
+                            "exit", f"{node} exited with code {code}"
+                        )
+                    self._restart_after(self.random_duration_s(), node)
             yield _SUPERVISOR_INTERVAL_S
 
     def _restart_after(self, seconds: float, node: Node) -> None:
         def start() -> None:
-            self.kept_down.remove(node)
+            self.nodes_awaiting_restart.remove(node)
             if not node.is_up:
                 node.start()
 
-        self.kept_down.append(node)
+        self.nodes_awaiting_restart.append(node)
         self._schedule_fault_end(seconds, start)
 
     def _may_lose_power(self, node: Node) -> bool:
@@ -123,7 +125,7 @@ class Faults:
             and self.data_loss_guard.try_permit_data_loss(node)
         )
 
-    def send(self, node: Node, *command: Argument) -> None:
+    def send_operator_command(self, node: Node, *command: Argument) -> None:
         """Send an operator's command without waiting for the reply."""
         node.log_action(" ".join(map(str, command)))
         self._cluster.spawn(self._cluster.new_client().call_node(node.ip, *command))
@@ -134,17 +136,17 @@ class Faults:
 
     # --- processes and machines -------------------------------------------------------------------
 
-    @_fault
+    @_register_fault
     def kill(self, node: Node) -> None:
         """kill -9"""
         node.kill()
 
-    @_fault
+    @_register_fault
     def restart(self, node: Node) -> None:
         """kill -9, and an immediate restart"""
         node.restart()
 
-    @_fault
+    @_register_fault
     def crash(self, node: Node) -> None:
         """a crash in the middle of a sequence of disk operations"""
         loses_power = (
@@ -152,13 +154,13 @@ class Faults:
         )
         node.crash_at_disk_operation(self.rng.randint(1, 25), loses_power=loses_power)
 
-    @_fault
+    @_register_fault
     def power(self, node: Node) -> None:
         """a power failure, which loses unsynced writes"""
         if self._may_lose_power(node):
             node.power_off()
 
-    @_fault
+    @_register_fault
     def blackout(self, node: Node) -> None:
         """all nodes stop at the same time"""
         loses_power = (
@@ -168,31 +170,31 @@ class Faults:
             if each.is_up:
                 (each.power_off if loses_power else each.kill)()
 
-    @_fault
+    @_register_fault
     def outage(self, node: Node) -> None:
         """a node stays down for so long that it may be replaced"""
         node.kill()
-        self._restart_after(self.rng.uniform(4, 6) + self._settings.timeout_s, node)
+        self._restart_after(self.rng.uniform(4, 6) + self._settings.node_timeout_s, node)
 
-    @_fault
+    @_register_fault
     def sigterm(self, node: Node) -> None:
         """SIGTERM"""
         node.terminate()
 
-    @_fault
+    @_register_fault
     def pause(self, node: Node) -> None:
         """SIGSTOP, and SIGCONT later"""
         node.pause()
-        self._schedule_fault_end(self.duration(), node.resume)
+        self._schedule_fault_end(self.random_duration_s(), node.resume)
 
-    @_fault
+    @_register_fault
     def clock_jump(self, node: Node) -> None:
         """the wall clock jumps, and later jumps back"""
-        node.clock_offset_s = self.rng.choice([-60, -2, 2, 60])
-        node.log_action(f"its clock is off by {node.clock_offset_s} s")
-        self._schedule_fault_end(self.duration(), setattr, node, "clock_offset_s", 0.0)
+        node.wall_clock_offset_s = self.rng.choice([-60, -2, 2, 60])
+        node.log_action(f"its clock is off by {node.wall_clock_offset_s} s")
+        self._schedule_fault_end(self.random_duration_s(), setattr, node, "clock_offset_s", 0.0)
 
-    @_fault
+    @_register_fault
     def new_address(self, node: Node) -> None:
         """a node restarts at another address, which may have belonged to another node"""
         # Without `cluster-join`, nodes that all have new addresses can't find each other.
@@ -208,7 +210,11 @@ class Faults:
 
     def _break_disk(self, node: Node, description: str) -> Disk:
         """Return the disk, which is repaired later."""
-        seconds, disk, delay_s = self.duration() + self.duration(), node.disk, node.thread_delay_s
+        seconds, disk, delay_s = (
+            self.random_duration_s() + self.random_duration_s(),
+            node.disk,
+            node.thread_delay_s,
+        )
 
         def repair() -> None:
             node.log_action("its disk works again")
@@ -220,23 +226,23 @@ class Faults:
         self._schedule_fault_end(seconds, repair)
         return disk
 
-    @_fault
+    @_register_fault
     def slow_disk(self, node: Node) -> None:
         """syncs and background threads are slow"""
         self._break_disk(node, "its disk is slow").sync_delay_s = self.rng.choice([0.02, 0.3])
         node.thread_delay_s = 0.3
 
-    @_fault
+    @_register_fault
     def full_disk(self, node: Node) -> None:
         """files can't grow (ENOSPC)"""
         self._break_disk(node, "its disk is full").is_full = True
 
-    @_fault
+    @_register_fault
     def failing_disk(self, node: Node) -> None:
         """all writes and syncs fail (EIO)"""
         self._break_disk(node, "its disk is failing").is_failing = True
 
-    @_fault
+    @_register_fault
     def wipe(self, node: Node) -> None:
         """a node restarts with an empty disk"""
         if self._may_lose_disk(node):
@@ -252,48 +258,48 @@ class Faults:
     def _cut_one_way(self, node: Node, rule: FirewallRule) -> None:
         sources, targets = self.rng.sample([[node], self.other_nodes(node)], 2)
         self._cluster.cut(sources, targets, rule)
-        self._schedule_fault_end(self.duration(), self._cluster.heal)
+        self._schedule_fault_end(self.random_duration_s(), self._cluster.heal)
 
-    @_fault
+    @_register_fault
     def isolate(self, node: Node) -> None:
         """a node is cut off from all others"""
-        self._partition([node], self.other_nodes(node), self.duration())
+        self._partition([node], self.other_nodes(node), self.random_duration_s())
 
-    @_fault
+    @_register_fault
     def long_partition(self, node: Node) -> None:
         """a node is cut off for so long that the planner may give up on it"""
         self._partition(
-            [node], self.other_nodes(node), self.rng.uniform(5, 6) + self._settings.timeout_s
+            [node], self.other_nodes(node), self.rng.uniform(5, 6) + self._settings.node_timeout_s
         )
 
-    @_link_fault
+    @_register_link_fault
     def isolate_two(self, node: Node, peer: Node) -> None:
         """two nodes are cut off from all others"""
-        seconds = self.duration() + 2 * self._settings.timeout_s
+        seconds = self.random_duration_s() + 2 * self._settings.node_timeout_s
         self._partition([node, peer], self.other_nodes(node, peer), seconds)
 
-    @_link_fault
+    @_register_link_fault
     def pair_partition(self, node: Node, peer: Node) -> None:
         """two nodes can't reach each other"""
-        self._partition([node], [peer], self.duration())
+        self._partition([node], [peer], self.random_duration_s())
 
-    @_fault
+    @_register_fault
     def one_way(self, node: Node) -> None:
         """a firewall drops the packets to a node, or those from it"""
         self._cut_one_way(node, "drop")
 
-    @_fault
+    @_register_fault
     def reject(self, node: Node) -> None:
         """a firewall answers the packets to a node, or those from it, with resets"""
         self._cut_one_way(node, "reject")
 
-    @_link_fault
+    @_register_link_fault
     def slow_link(self, node: Node, peer: Node) -> None:
         """the packets from a node to another are delayed"""
-        self._cluster.slow(
-            [node], [peer], self.rng.choice([0.05, 0.2, 0.6]) * self._settings.timeout_s
+        self._cluster.delay_packets(
+            [node], [peer], self.rng.choice([0.05, 0.2, 0.6]) * self._settings.node_timeout_s
         )
-        self._schedule_fault_end(self.duration(), self._cluster.heal)
+        self._schedule_fault_end(self.random_duration_s(), self._cluster.heal)
 
     def hold_packets(
         self, node: Node, peers: Iterable[Node], seconds: float, *, is_bus: bool
@@ -303,23 +309,27 @@ class Faults:
             self._cluster.hold_packets(node, peer, seconds, is_bus=is_bus)
         self._schedule_fault_end(seconds, lambda: None)
 
-    @_link_fault
+    @_register_link_fault
     def hold_bus(self, node: Node, peer: Node) -> None:
         """a node's bus packets are held back, while its other connections work"""
         peers = self.rng.choice([[peer], self.other_nodes(node)])
-        self.hold_packets(node, peers, self.duration() + self.duration(), is_bus=True)
+        self.hold_packets(
+            node, peers, self.random_duration_s() + self.random_duration_s(), is_bus=True
+        )
 
-    @_link_fault
+    @_register_link_fault
     def hold_data(self, node: Node, peer: Node) -> None:
         """a replication or migration link is held back, while the bus works"""
-        self.hold_packets(node, [peer], self.duration() + self.duration(), is_bus=False)
+        self.hold_packets(
+            node, [peer], self.random_duration_s() + self.random_duration_s(), is_bus=False
+        )
 
-    @_link_fault
+    @_register_link_fault
     def reset(self, node: Node, peer: Node) -> None:
         """a replication or migration link breaks, and loses the data in transit"""
         self._cluster.reset_connections(node, peer)
         if self.rng.random() < 0.5:
-            self.hold_packets(node, [peer], self.duration(), is_bus=True)
+            self.hold_packets(node, [peer], self.random_duration_s(), is_bus=True)
 
     # --- operators --------------------------------------------------------------------------------
 
@@ -328,37 +338,41 @@ class Faults:
         others = [shape for shape in self._settings.layout.shapes if shape != self.shape]
         if others:
             self.shape = self.rng.choice(others)
-            self.send(node, "CLUSTER", "SHAPE", *self.shape)
+            self.send_operator_command(node, "CLUSTER", "SHAPE", *self.shape)
 
-    @_fault
+    @_register_fault
     def rewrite(self, node: Node) -> None:
         """BGREWRITEAOF or BGSAVE"""
         commands = ["BGREWRITEAOF"] * 2 * self._settings.has_aof
-        self.send(node, self.rng.choice([*commands, "BGSAVE"]))
+        self.send_operator_command(node, self.rng.choice([*commands, "BGSAVE"]))
 
-    @_fault
+    @_register_fault
     def failover(self, node: Node) -> None:
         """CLUSTER FAILOVER, sometimes with FORCE"""
         replica = self.rng.choice(node.replicas or [node])
         options = self.rng.choice([(), (), ("FORCE",)])
-        if options and self._checks.owners is not None:
-            self._checks.owners.promotions.forced_at[replica] = self._cluster.now
-        self.send(replica, "CLUSTER", "FAILOVER", *options)
+        if options and self._checks.slot_owner_checks is not None:
+            self._checks.slot_owner_checks.promotions.forced_failover_at[replica] = (
+                self._cluster.now
+            )
+        self.send_operator_command(replica, "CLUSTER", "FAILOVER", *options)
 
-    @_fault
+    @_register_fault
     def disconnect(self, node: Node) -> None:
         """CLIENT KILL of replicas, the primary or ordinary clients"""
         self._cluster.record_disturbance(node, seconds=1)
-        self.send(node, "CLIENT", "KILL", "TYPE", self.rng.choice(["replica", "master", "normal"]))
+        self.send_operator_command(
+            node, "CLIENT", "KILL", "TYPE", self.rng.choice(["replica", "master", "normal"])
+        )
 
-    @_fault
+    @_register_fault
     def rezone(self, node: Node) -> None:
         """a node restarts in another zone, so that replicas have to be swapped"""
-        node.options["availability_zone"] = self.rng.choice("abc")
+        node.directives["availability_zone"] = self.rng.choice("abc")
         node.kill()
 
 
 #: The description of each kind of fault.
-FAULTS: Final[Mapping[str, str]] = {
+FAULT_DESCRIPTIONS: Final[Mapping[str, str]] = {
     name: str(each.__doc__) for name, each in _FAULT_METHODS.items()
 }

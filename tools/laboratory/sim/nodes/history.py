@@ -7,7 +7,7 @@ order in which its writes took effect, so the check needs no search.
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from .clients import Operation
+from .clients import SimCoroutine
 from .cluster import Cluster
 
 
@@ -16,22 +16,29 @@ class OperationRecord(NamedTuple):
 
     key: str
     #: What a write appended, or the whole value that a read returned.
-    text: bytes
+    appended_or_read: bytes
     #: The length of the value after the operation.
-    length: int
+    value_length_after: int
     is_write: bool
     started_s: float
     ended_s: float
     #: The name of the node that replied.
-    node: str
+    node_name: str
 
     def is_consistent_with(self, value: bytes) -> bool:
         """Return whether a later value of the key agrees with this operation."""
-        return value[self.length - len(self.text) : self.length] == self.text
+        return (
+            value[self.value_length_after - len(self.appended_or_read) : self.value_length_after]
+            == self.appended_or_read
+        )
 
     def __str__(self) -> str:
-        action = f"APPEND {self.key} {self.text.decode()}" if self.is_write else f"GET {self.key}"
-        return f"{action} (length {self.length}, from {self.node} at {self.ended_s:.3f} s)"
+        action = (
+            f"APPEND {self.key} {self.appended_or_read.decode()}"
+            if self.is_write
+            else f"GET {self.key}"
+        )
+        return f"{action} (length {self.value_length_after}, from {self.node_name} at {self.ended_s:.3f} s)"
 
 
 class Workload:
@@ -52,7 +59,7 @@ class Workload:
         self.records: list[OperationRecord] = []
         self._tasks = [cluster.spawn(self._run()) for _ in range(clients)]
 
-    def _run(self) -> Operation[None]:
+    def _run(self) -> SimCoroutine[None]:
         cluster, rng = self._cluster, self._cluster.rng
         client = cluster.new_client()
         while not self._is_stopped:
@@ -81,7 +88,7 @@ class Workload:
     def stop(self) -> None:
         """Stop the clients, and run until their last operations are complete."""
         self._is_stopped = True
-        self._cluster.until(lambda: all(task.is_done for task in self._tasks))
+        self._cluster.run_until(lambda: all(task.is_done for task in self._tasks))
 
     def final_values(self) -> dict[str, bytes]:
         """Stop the clients, and read all keys from the cluster."""
@@ -123,9 +130,13 @@ def _stale_operations(by_end: Sequence[OperationRecord]) -> Iterator[str]:
     ended = 0
     for record in sorted(by_end, key=lambda each: each.started_s):
         while by_end[ended].ended_s < record.started_s:
-            if newest is None or by_end[ended].length > newest.length:
+            if newest is None or by_end[ended].value_length_after > newest.value_length_after:
                 newest = by_end[ended]
             ended += 1
-        seen = record.length - len(record.text) if record.is_write else record.length
-        if newest is not None and seen < newest.length:
+        seen = (
+            record.value_length_after - len(record.appended_or_read)
+            if record.is_write
+            else record.value_length_after
+        )
+        if newest is not None and seen < newest.value_length_after:
             yield f"{record} is stale: it started after {newest}"

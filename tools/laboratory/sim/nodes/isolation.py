@@ -21,14 +21,14 @@ from .....node.core import IS_COMPILED
 from .....node.data.clock import Clock
 from .....node.machine import Machine
 from .....node.platforms import forking
-from .....node.runtime.clients.containment import FATAL_BUGS_VARIABLE
+from .....node.runtime.clients.containment import FATAL_BUGS_ENV_VAR
 from .....node.runtime.system.config_files import DiskFiles
 from .....node.runtime.system.log import RedisLog
 from .....node.runtime.system.process_info import SystemProcess
 from .platforms import clocks
-from .platforms.switch import public_callable_names, real_modules, switch_to_simulation
+from .platforms.switch import public_callable_names, real_platform_modules, switch_to_simulation
 from .system.trio_process import patch_trio
-from .system.world import Killed
+from .system.world import ProcessKilled
 
 T = TypeVar("T")
 
@@ -38,9 +38,9 @@ class ChildFailedError(Exception):
 
 
 @cache
-def preload() -> None:
+def preload_server() -> None:
     """Import the server and build its command table once, instead of in every child."""
-    for real in real_modules():
+    for real in real_platform_modules():
         public_callable_names(real)
     for module in pkgutil.walk_packages(runtime.__path__, f"{runtime.__name__}."):
         import_module(module.name)
@@ -55,16 +55,16 @@ def _install_simulated_system() -> None:
             lambda is_unix_time: clocks.unix_time_ns() if is_unix_time else clocks.monotonic_ns()
         )
     patch_trio()
-    os.environ[FATAL_BUGS_VARIABLE] = "1"
+    os.environ[FATAL_BUGS_ENV_VAR] = "1"
     gc.disable()
 
 
-def run_isolated(function: Callable[[], T]) -> T:
+def run_in_simulated_child(function: Callable[[], T]) -> T:
     """Call a function in a child process on the simulated system, and return its result.
 
     The result must be picklable. Raises ChildFailedError if the function raises an exception.
     """
-    preload()
+    preload_server()
     pickled, status = forking.call_in_child(partial(_call_and_pickle_result, function))
     if not pickled:
         raise ChildFailedError(f"the simulation died with status {status}")
@@ -79,5 +79,5 @@ def _call_and_pickle_result(function: Callable[[], object]) -> bytes:
     try:
         _install_simulated_system()
         return pickle.dumps((function(), ""))
-    except (Exception, Killed):
+    except (Exception, ProcessKilled):
         return pickle.dumps((None, traceback.format_exc()))

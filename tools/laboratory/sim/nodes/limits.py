@@ -1,6 +1,7 @@
 """Varies the server's internal limits by seed, so that a few keys take the paths of many.
 
-The changes last until the process exits, so only use this inside `isolation.run_isolated`.
+The changes last until the process exits, so only use this inside
+`isolation.run_in_simulated_child`.
 """
 
 from random import Random
@@ -13,12 +14,12 @@ from .....node.data.keyspace import Keyspace
 from .....node.migration import exports
 from .....node.runtime.cluster import slot_transfer
 from .....node.runtime.replication import primary_stream
-from .checks.stored_writes import write_token
-from .clients import Operation
+from .checks.stored_writes import token_for_write
+from .clients import SimCoroutine
 from .cluster import Cluster
 
 #: For each limit, the small values that it can have instead of its default.
-_LIMITS: Final = (
+_SMALL_VALUES_BY_LIMIT: Final = (
     (exports, "PIECE_KEYS", (1, 4)),
     (slot_transfer, "_DIRTY_FEW", (0,)),
     (trimming, "_PORTION", (1,)),
@@ -30,7 +31,7 @@ _COMPRESSED_BYTES_PER_PASS: Final = 1 << 16
 def vary_limits(cluster: Cluster) -> None:
     """Shrink some limits, slow down some threads, and maybe split TCP segments."""
     rng = Random(f"limits {cluster.seed}")
-    for module, name, values in _LIMITS:
+    for module, name, values in _SMALL_VALUES_BY_LIMIT:
         setattr(module, name, rng.choice([getattr(module, name), *values]))
     cluster.segment_split_probability = rng.choice([0, 0.2])
     for node in cluster.nodes:
@@ -40,22 +41,22 @@ def vary_limits(cluster: Cluster) -> None:
 def compress_all_values(cluster: Cluster) -> None:
     """Make the nodes compress every value, which they would otherwise only do when nearly full."""
     codec = Codec(lambda: 0)
-    samples = [b"".join(map(write_token, range(first, first + 40))) for first in range(200)]
-    if not codec.adopt(train(samples) or b""):
+    samples = [b"".join(map(token_for_write, range(first, first + 40))) for first in range(200)]
+    if not codec.set_dictionary(train(samples) or b""):
         raise RuntimeError("failed to train a dictionary for the simulated values")
-    codec.is_forced, codec.thaw_below_bytes = True, 1 << 62
+    codec.compresses_everything, codec.decompress_below_bytes = True, 1 << 62
     initialize = Keyspace.__init__
 
     def initialize_with_codec(keyspace: Keyspace, *arguments: Any, **options: Any) -> None:
         initialize(keyspace, *arguments, **options)
         keyspace.use_codec(codec)
 
-    def compress_regularly() -> Operation[None]:
+    def compress_regularly() -> SimCoroutine[None]:
         while True:
             yield 0.3
             for node in cluster.nodes:
                 if node.is_up and node.is_loaded:
-                    with node.inspecting() as machine:
+                    with node.in_process_context() as machine:
                         database = machine.keyspace.database(0)
                         database.compress_some(0, _COMPRESSED_BYTES_PER_PASS, False)
 

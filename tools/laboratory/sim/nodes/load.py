@@ -6,10 +6,10 @@ from random import Random
 from typing import Any, Final
 
 from .checks import stored_writes
-from .checks.all import Checks
+from .checks.all import InvariantChecks
 from .checks.ledger import REGISTER_TTL_S
-from .checks.stored_writes import TOKEN_BYTES, TRACKED_TAGS, UNTRACKED_MARKER
-from .clients import Argument, Client, NoReplyError, Operation, ReplyCallback
+from .checks.stored_writes import TRACKED_TAGS, UNTRACKED_KEY_MARKER, WRITE_TOKEN_BYTES
+from .clients import Argument, Client, NoReplyError, ReplyCallback, SimCoroutine
 from .cluster import Cluster, Node
 from .history import OperationRecord
 from .swarm import ClusterKind, Settings
@@ -17,12 +17,12 @@ from .swarm import ClusterKind, Settings
 #: The strings to which clients append, after the tag.
 APPEND_KEY_SUFFIXES: Final = ("log1", "log2")
 _MAX_CLIENTS: Final = 14
-_MAX_REGISTERS: Final = 3
-_SCRIPT: Final = (
+_MAX_REGISTER_KEYS: Final = 3
+_DOUBLE_APPEND_SCRIPT: Final = (
     "return {redis.call('APPEND', KEYS[1], ARGV[1]), redis.call('APPEND', KEYS[2], ARGV[2])}"
 )
 #: For each type: the commands that add a token, and that read all tokens.
-_COLLECTIONS: Final[Sequence[tuple[str, Sequence[Argument | None], Sequence[Argument]]]] = (
+_COLLECTION_COMMANDS: Final[Sequence[tuple[str, Sequence[Argument | None], Sequence[Argument]]]] = (
     ("list", ("RPUSH", None), ("LRANGE", 0, -1)),
     ("set", ("SADD", None), ("SMEMBERS",)),
     ("hash", ("HSET", None, 1), ("HKEYS",)),
@@ -30,17 +30,17 @@ _COLLECTIONS: Final[Sequence[tuple[str, Sequence[Argument | None], Sequence[Argu
 )
 
 #: Sends one request for a tag, and returns the last reply.
-_Request = Callable[[Client, str], Operation[Any]]
+_RequestSender = Callable[[Client, str], SimCoroutine[Any]]
 
 
 class ClientLoad:
     """Sends requests at a steady rate, and in bursts at the moments that matter."""
 
-    def __init__(self, cluster: Cluster, settings: Settings, checks: Checks) -> None:
+    def __init__(self, cluster: Cluster, settings: Settings, checks: InvariantChecks) -> None:
         self._cluster, self._settings, self._checks = cluster, settings, checks
         self._rng = Random(f"load {cluster.seed}")
         #: The operations on the strings in `APPEND_KEY_SUFFIXES`, for the linearizability check.
-        self.records: list[OperationRecord] = []
+        self.append_records: list[OperationRecord] = []
         #: The latest acknowledged write in each slot.
         self.last_writes: dict[str, OperationRecord] = {}
         #: The time, the tag and the error of each request that failed.
@@ -48,17 +48,17 @@ class ClientLoad:
         self.is_paused = False
         self._idle_clients: list[Client] = []
         self._slot_owners: dict[int, str] = {}
-        self._busy_count = self._serial = 0
-        self._free_registers: dict[str, list[str]] = {tag: [] for tag in TRACKED_TAGS}
-        self._weights: dict[_Request, float] = {
+        self._busy_client_count = self._serial = 0
+        self._idle_register_keys: dict[str, list[str]] = {tag: [] for tag in TRACKED_TAGS}
+        self._request_weights: dict[_RequestSender, float] = {
             self._append: 6,
             self._read_append_keys: 4,
             self._append_in_transaction: 2,
             self._append_in_script: 2 * settings.uses_scripts,
-            self._use_collection: 4,
+            self._read_or_write_collection: 4,
             self._create_key: 1,
-            self._use_register: 5,
-            self._write_and_wait: 1.5 * (settings.kind is not ClusterKind.DURABLE),
+            self._read_or_write_register: 5,
+            self._write_and_check_wait: 1.5 * (settings.kind is not ClusterKind.DURABLE),
             self._write_on_readonly_connection: 0.5,
             self._write_untracked: 3,
         }
@@ -66,15 +66,20 @@ class ClientLoad:
     def start(self) -> None:
         """Write the first keys of each slot, and start the background requests."""
         for tag in TRACKED_TAGS:
-            for request in (self._create_key, self._create_key, self._append, self._use_register):
-                self._cluster.wait(self._with_client(request, tag))
+            for request in (
+                self._create_key,
+                self._create_key,
+                self._append,
+                self._read_or_write_register,
+            ):
+                self._cluster.run_to_completion(self._run_on_idle_client(request, tag))
         self._cluster.spawn(self._send_steadily())
         self._cluster.spawn(self._block_on_lists())
 
     def pause(self) -> None:
         """Stop sending requests, and run until the last ones are complete."""
         self.is_paused = True
-        self._cluster.until(lambda: not self._busy_count)
+        self._cluster.run_until(lambda: not self._busy_client_count)
         for client in self._idle_clients:
             client.disconnect_all()
 
@@ -95,7 +100,7 @@ class ClientLoad:
         both = (
             self._append_in_script if self._settings.uses_scripts else self._append_in_transaction
         )
-        for request in (self._append, self._use_register, both, self._read_append_keys):
+        for request in (self._append, self._read_or_write_register, both, self._read_append_keys):
             self._send(request, tag)
 
     def send_to_node(self, node: Node, tag: str) -> None:
@@ -103,35 +108,37 @@ class ClientLoad:
         for request in (self._append, self._read_append_keys):
             self._send(request, tag, node)
 
-    def _send_steadily(self) -> Operation[None]:
+    def _send_steadily(self) -> SimCoroutine[None]:
         while True:
             self._send_random_request(self._rng.choice(TRACKED_TAGS))
             yield self._rng.expovariate(self._settings.requests_per_second)
 
     def _send_random_request(self, tag: str) -> None:
-        if self._busy_count < _MAX_CLIENTS:
-            (request,) = self._rng.choices([*self._weights], [*self._weights.values()])
+        if self._busy_client_count < _MAX_CLIENTS:
+            (request,) = self._rng.choices(
+                [*self._request_weights], [*self._request_weights.values()]
+            )
             is_misdirected = self._rng.random() < 0.15
             node = self._rng.choice(self._cluster.nodes) if is_misdirected else None
             self._send(request, tag, node)
 
-    def _send(self, request: _Request, tag: str, node: Node | None = None) -> None:
-        if not self.is_paused and self._busy_count < 3 * _MAX_CLIENTS:
-            self._cluster.spawn(self._with_client(request, tag, node))
+    def _send(self, request: _RequestSender, tag: str, node: Node | None = None) -> None:
+        if not self.is_paused and self._busy_client_count < 3 * _MAX_CLIENTS:
+            self._cluster.spawn(self._run_on_idle_client(request, tag, node))
 
-    def _with_client(
-        self, request: _Request, tag: str, node: Node | None = None
-    ) -> Operation[None]:
+    def _run_on_idle_client(
+        self, request: _RequestSender, tag: str, node: Node | None = None
+    ) -> SimCoroutine[None]:
         client = self._idle_clients.pop() if self._idle_clients else self._cluster.new_client()
         client.slot_owners = (
             self._slot_owners if node is None else {stored_writes.TRACKED_SLOTS[tag]: node.ip}
         )
-        client.timeout_s = self._settings.timeout_s * (1 if node is None else 3) + 0.5
-        self._busy_count += 1
+        client.timeout_s = self._settings.node_timeout_s * (1 if node is None else 3) + 0.5
+        self._busy_client_count += 1
         reply = yield from request(client, tag)
         if isinstance(reply, Exception):
             self.errors.append((self._cluster.now, tag, reply))
-        self._busy_count -= 1
+        self._busy_client_count -= 1
         self._idle_clients.append(client)
 
     def _call(
@@ -140,8 +147,8 @@ class ClientLoad:
         key: str,
         command: Sequence[Argument],
         check: Callable[[Node, Any], None],
-    ) -> Operation[Any]:
-        return client.route(
+    ) -> SimCoroutine[Any]:
+        return client.send_following_redirects(
             key,
             lambda ip: client.call_node(ip, *command, on_reply_sent=self._reply_callback(check)),
         )
@@ -151,34 +158,37 @@ class ClientLoad:
 
     def _new_token(self) -> bytes:
         self._serial += 1
-        return stored_writes.write_token(self._serial)
+        return stored_writes.token_for_write(self._serial)
 
     # --- strings ----------------------------------------------------------------------------------
 
     def _on_appended(self, node: Node, key: str, token: bytes, length: int, sent_s: float) -> None:
         earlier = self._checks.required_writes(key, sent_s)
-        if self._checks.on_write(node, key, token, sent_s) and length <= len(earlier) * TOKEN_BYTES:
+        if (
+            self._checks.on_write(node, key, token, sent_s)
+            and length <= len(earlier) * WRITE_TOKEN_BYTES
+        ):
             text = f"{node} appended to {key}, but without {len(earlier)} earlier writes"
-            self._checks.report.fail("lost write", text)
+            self._checks.violation_reporter.fail("lost write", text)
         record = OperationRecord(key, token, length, True, sent_s, self._cluster.now, node.name)
-        self.records.append(record)
+        self.append_records.append(record)
         tag = stored_writes.tag_of(key)
         previous, self.last_writes[tag] = self.last_writes.get(tag), record
-        if previous is not None and previous.node != node.name:
-            former = next(each for each in self._cluster.nodes if each.name == previous.node)
+        if previous is not None and previous.node_name != node.name:
+            former = next(each for each in self._cluster.nodes if each.name == previous.node_name)
             self._cluster.call_at(
                 self._cluster.now, self._cluster.spawn, self._probe_former_owner(former, tag)
             )
 
-    def _probe_former_owner(self, former: Node, tag: str) -> Operation[None]:
+    def _probe_former_owner(self, former: Node, tag: str) -> SimCoroutine[None]:
         """Keep sending requests to the previous owner of a slot, while it still claims it."""
         for _ in range(5):
             self.send_to_node(former, tag)
-            yield 0.35 * self._settings.timeout_s
-            if former.is_serving and not former.owns(tag):
+            yield 0.35 * self._settings.node_timeout_s
+            if former.is_serving and not former.owns_key(tag):
                 return
 
-    def _append(self, client: Client, tag: str, token: bytes = b"") -> Operation[Any]:
+    def _append(self, client: Client, tag: str, token: bytes = b"") -> SimCoroutine[Any]:
         key, sent_s = tag + self._rng.choice(APPEND_KEY_SUFFIXES), self._cluster.now
         token = token or self._new_token()
 
@@ -202,16 +212,18 @@ class ClientLoad:
 
         return tokens, check
 
-    def _append_in_script(self, client: Client, tag: str) -> Operation[Any]:
+    def _append_in_script(self, client: Client, tag: str) -> SimCoroutine[Any]:
         tokens, check = self._prepare_two_appends(tag)
-        return self._call(client, tag, ("EVAL", _SCRIPT, 2, *tokens, *tokens.values()), check)
+        return self._call(
+            client, tag, ("EVAL", _DOUBLE_APPEND_SCRIPT, 2, *tokens, *tokens.values()), check
+        )
 
-    def _append_in_transaction(self, client: Client, tag: str) -> Operation[Any]:
+    def _append_in_transaction(self, client: Client, tag: str) -> SimCoroutine[Any]:
         tokens, check = self._prepare_two_appends(tag)
         # The slot may move between the last command and EXEC.
         pause_s = self._rng.choice([0, 10, 40]) * self._cluster.latency_s
 
-        def send(ip: str) -> Operation[Any]:
+        def send(ip: str) -> SimCoroutine[Any]:
             reply = yield from client.call_node(ip, "MULTI")
             for key, token in tokens.items():
                 if not isinstance(reply, Exception):
@@ -226,9 +238,9 @@ class ClientLoad:
                 )
             )
 
-        return client.route(tag, send)
+        return client.send_following_redirects(tag, send)
 
-    def _read_append_keys(self, client: Client, tag: str) -> Operation[Any]:
+    def _read_append_keys(self, client: Client, tag: str) -> SimCoroutine[Any]:
         keys = [
             tag + name for name in self._rng.sample(APPEND_KEY_SUFFIXES, self._rng.randint(1, 2))
         ]
@@ -238,13 +250,13 @@ class ClientLoad:
             for key, value in zip(keys, (each or b"" for each in values), strict=True):
                 self._checks.on_read(node, key, value, sent_s)
                 now = self._cluster.now
-                self.records.append(
+                self.append_records.append(
                     OperationRecord(key, value, len(value), False, sent_s, now, node.name)
                 )
 
         return self._call(client, tag, ("MGET", *keys), check)
 
-    def _create_key(self, client: Client, tag: str) -> Operation[Any]:
+    def _create_key(self, client: Client, tag: str) -> SimCoroutine[Any]:
         token, sent_s = self._new_token(), self._cluster.now
         key = f"{tag}key{self._serial}"
 
@@ -255,8 +267,8 @@ class ClientLoad:
 
     # --- other types, deletions and TTLs ----------------------------------------------------------
 
-    def _use_collection(self, client: Client, tag: str) -> Operation[Any]:
-        name, write, read = self._rng.choice(_COLLECTIONS)
+    def _read_or_write_collection(self, client: Client, tag: str) -> SimCoroutine[Any]:
+        name, write, read = self._rng.choice(_COLLECTION_COMMANDS)
         key, token, sent_s = tag + name, self._new_token(), self._cluster.now
         is_write = self._rng.random() < 0.7
 
@@ -269,12 +281,12 @@ class ClientLoad:
         command, *arguments = (token if each is None else each for each in (read, write)[is_write])
         return self._call(client, key, (command, key, *arguments), check)
 
-    def _use_register(self, client: Client, tag: str) -> Operation[Any]:
+    def _read_or_write_register(self, client: Client, tag: str) -> SimCoroutine[Any]:
         """Read, overwrite or delete a key that no other request is using."""
-        checks, free, sent_s = self._checks, self._free_registers[tag], self._cluster.now
-        registers, choice = checks.ledger.registers, self._rng.random()
+        checks, free, sent_s = self._checks, self._idle_register_keys[tag], self._cluster.now
+        registers, choice = checks.ledger.possible_register_values, self._rng.random()
         self._serial += 1
-        is_new = len(free) < _MAX_REGISTERS and (not free or choice < 0.5)
+        is_new = len(free) < _MAX_REGISTER_KEYS and (not free or choice < 0.5)
         key = f"{tag}register{self._serial}" if is_new else free.pop(0)
         value = b"value%d" % self._serial if is_new or choice < 0.35 else None
         is_write = is_new or choice < 0.65
@@ -298,9 +310,9 @@ class ClientLoad:
             free.append(key)
         return reply
 
-    def _write_untracked(self, client: Client, tag: str) -> Operation[Any]:
+    def _write_untracked(self, client: Client, tag: str) -> SimCoroutine[Any]:
         """Send a command with a short TTL, a random result or a large value."""
-        rng, prefix = self._rng, tag + UNTRACKED_MARKER
+        rng, prefix = self._rng, tag + UNTRACKED_KEY_MARKER
         ttl_ms = rng.choice([100, 2000, 10**7])
         commands: Sequence[tuple[str, str, *tuple[Argument, ...]]] = (
             ("SET", f"{prefix}string", "x" * rng.choice([1, 20_000, 70_000]), "PX", ttl_ms),
@@ -315,7 +327,7 @@ class ClientLoad:
 
     # --- WAIT, READONLY and blocked clients -------------------------------------------------------
 
-    def _write_and_wait(self, client: Client, tag: str) -> Operation[Any]:
+    def _write_and_check_wait(self, client: Client, tag: str) -> SimCoroutine[Any]:
         """Check that WAIT and WAITAOF count only the copies that really exist."""
         token, sent_s, cluster = self._new_token(), self._cluster.now, self._cluster
         reply = yield from self._append(client, tag, token)
@@ -346,14 +358,14 @@ class ClientLoad:
                 found = sum(stored_writes.is_in_aof(disk, token, is_synced=True) for disk in disks)
             if found < claimed and len(node.replicas) >= len(node.machine.replication.replicas):
                 text = f"{node} counted {claimed} copies of {token.decode()}, but there are {found}"
-                self._checks.report.fail("WAIT", text)
+                self._checks.violation_reporter.fail("WAIT", text)
 
         asks_for_aof = self._settings.has_aof and self._rng.random() < 0.5
         command = ("WAITAOF", 1, 1, 200) if asks_for_aof else ("WAIT", self._rng.randint(1, 2), 200)
         yield from client.call_on_same_connection(*command, on_reply_sent=check)
         return reply
 
-    def _write_on_readonly_connection(self, client: Client, tag: str) -> Operation[Any]:
+    def _write_on_readonly_connection(self, client: Client, tag: str) -> SimCoroutine[Any]:
         """Send a write on a connection that may read from a replica, which must redirect it."""
         ip = self._rng.choice(self._cluster.nodes).ip
         client.slot_owners = {stored_writes.TRACKED_SLOTS[tag]: ip}
@@ -362,20 +374,25 @@ class ClientLoad:
         client.disconnect(ip)
         return reply
 
-    def _block_on_lists(self) -> Operation[None]:
+    def _block_on_lists(self) -> SimCoroutine[None]:
         """Check that a blocked client is redirected when its slot moves."""
-        client, timeout_s = self._cluster.new_client(), self._settings.timeout_s
+        client, timeout_s = self._cluster.new_client(), self._settings.node_timeout_s
         client.timeout_s = 2 * timeout_s + 1
         while True:
             tag = self._rng.choice(TRACKED_TAGS)
-            yield from client.route(tag, partial(self._send_blpop, client, tag, 2 * timeout_s))
+            yield from client.send_following_redirects(
+                tag, partial(self._send_blpop, client, tag, 2 * timeout_s)
+            )
             yield 0.1 * timeout_s
 
-    def _send_blpop(self, client: Client, tag: str, seconds: float, ip: str) -> Operation[Any]:
+    def _send_blpop(self, client: Client, tag: str, seconds: float, ip: str) -> SimCoroutine[Any]:
         had_slot: list[Node] = []
 
         def has_slot(node: Node) -> bool:
-            return node.owns(tag) or stored_writes.TRACKED_SLOTS[tag] in node.gossip.importing_from
+            return (
+                node.owns_key(tag)
+                or stored_writes.TRACKED_SLOTS[tag] in node.gossip_state.importing_from
+            )
 
         def on_timeout() -> None:
             # The reply may have to wait for an fsync, during which the slot can move.
@@ -384,10 +401,10 @@ class ClientLoad:
         def check(node: Node, reply: None) -> None:
             if not has_slot(node) and node not in had_slot:
                 text = f"{node} kept a client blocked on {tag}, which it no longer owns"
-                self._checks.report.fail("routing", text)
+                self._checks.violation_reporter.fail("routing", text)
 
         self._cluster.call_at(self._cluster.now + seconds, on_timeout)
-        key = f"{tag}{UNTRACKED_MARKER}empty"
+        key = f"{tag}{UNTRACKED_KEY_MARKER}empty"
         return client.call_node(
             ip, "BLPOP", key, str(seconds), on_reply_sent=self._reply_callback(check)
         )

@@ -2,28 +2,28 @@
 
 from random import Random
 
-from .checks.all import Checks
+from .checks.all import InvariantChecks
 from .checks.stored_writes import TRACKED_SLOTS, TRACKED_TAGS
-from .clients import PORT, Argument, NoReplyError, Operation
+from .clients import PORT, Argument, NoReplyError, SimCoroutine
 from .cluster import Cluster, Node
 from .load import ClientLoad
 from .swarm import ClusterKind, Settings
 
 
-class Operator:
+class SlotMigrationOperator:
     """Migrates one slot at a time, atomically or, in a classic cluster, also key by key."""
 
     def __init__(
-        self, cluster: Cluster, settings: Settings, checks: Checks, load: ClientLoad
+        self, cluster: Cluster, settings: Settings, checks: InvariantChecks, load: ClientLoad
     ) -> None:
         self._cluster, self._settings, self._load = cluster, settings, load
-        self._owners = checks.owners
+        self._slot_owner_checks = checks.slot_owner_checks
         self._rng = Random(f"operator {cluster.seed}")
-        self._client = cluster.new_client(2 * settings.timeout_s + 3)
+        self._client = cluster.new_client(2 * settings.node_timeout_s + 3)
         self.is_paused = True
         self.is_busy = False
         #: While this is set, the operator stops after the first keys, and leaves the slot open.
-        self.keeps_slot_open = False
+        self.should_leave_slot_open = False
         self.is_keeping_slot_open = False
         shapes = settings.layout.shapes
         #: Whether there are several shards, whose slots the planner leaves alone.
@@ -31,20 +31,24 @@ class Operator:
         if self.can_migrate:
             cluster.spawn(self._migrate_periodically())
 
-    def _migrate_periodically(self) -> Operation[None]:
+    def _migrate_periodically(self) -> SimCoroutine[None]:
         while True:
-            yield self._settings.timeout_s * self._rng.uniform(0.3, 1.5)
+            yield self._settings.node_timeout_s * self._rng.uniform(0.3, 1.5)
             if not (self.is_paused or self.is_busy):
                 yield from self.migrate(self._rng.choice(TRACKED_TAGS))
 
-    def migrate(self, tag: str, *, by_keys: bool | None = None) -> Operation[Node | None]:
+    def migrate(self, tag: str, *, by_keys: bool | None = None) -> SimCoroutine[Node | None]:
         """Try to move a slot to another shard, and return the target."""
         nodes = self._cluster.nodes
-        primaries = [node for node in nodes if node.is_primary and node.gossip.myself.slot_mask]
-        sources = [node for node in primaries if node.owns(tag)]
+        primaries = [
+            node for node in nodes if node.is_primary and node.gossip_state.myself.slot_mask
+        ]
+        sources = [node for node in primaries if node.owns_key(tag)]
         # A replaced primary may be left with nothing but an open slot.
-        targets = [node for node in primaries if node not in sources and _anchor_slot(node) >= 0]
-        if len(sources) != 1 or not targets or _anchor_slot(sources[0]) < 0:
+        targets = [
+            node for node in primaries if node not in sources and _shard_identifying_slot(node) >= 0
+        ]
+        if len(sources) != 1 or not targets or _shard_identifying_slot(sources[0]) < 0:
             return None
         source, target = sources[0], self._rng.choice(targets)
         self.is_busy = True
@@ -52,15 +56,17 @@ class Operator:
         self._load.send_burst(tag, 16)
         by_keys = self._rng.random() < 0.6 if by_keys is None else by_keys
         if self._settings.kind is ClusterKind.CLASSIC and by_keys:
-            yield from self._migrate_keys(tag, _anchor_slot(source), _anchor_slot(target))
+            yield from self._migrate_key_by_key(
+                tag, _shard_identifying_slot(source), _shard_identifying_slot(target)
+            )
         else:
             yield from self._migrate_atomically(tag, source, target)
         self.is_busy = False
         return target
 
-    def _migrate_atomically(self, tag: str, source: Node, target: Node) -> Operation[None]:
+    def _migrate_atomically(self, tag: str, source: Node, target: Node) -> SimCoroutine[None]:
         source.log_action(f"MIGRATESLOTS {tag} to {target}")
-        mask, slot = source.gossip.myself.slot_mask, TRACKED_SLOTS[tag]
+        mask, slot = source.gossip_state.myself.slot_mask, TRACKED_SLOTS[tag]
         # The busy slot is not always the first one of its migration.
         lowest = (mask & -mask).bit_length() - 1
         is_extra = lowest not in TRACKED_SLOTS.values() and self._rng.random() < 0.5
@@ -69,16 +75,18 @@ class Operator:
         if isinstance(reply := (yield from self._client.call_node(source.ip, *command)), Exception):
             source.log_action(f"refuses: {reply}")
         while any(
-            node.is_serving and node.shard.slots.moves.is_active for node in (source, target)
+            node.is_serving and node.shard.slots.migrations.is_active for node in (source, target)
         ):
             yield 0.05
 
     # --- key by key -------------------------------------------------------------------------------
 
-    def _migrate_keys(self, tag: str, source_anchor: int, target_anchor: int) -> Operation[None]:
+    def _migrate_key_by_key(
+        self, tag: str, source_anchor: int, target_anchor: int
+    ) -> SimCoroutine[None]:
         """Move a slot as `redis-cli --cluster reshard` does, and start over after any error."""
-        assert self._owners is not None
-        self._owners.start_key_migration(tag)
+        assert self._slot_owner_checks is not None
+        self._slot_owner_checks.start_key_migration(tag)
         while True:
             source, target = (
                 self._primary_owning(source_anchor),
@@ -86,19 +94,21 @@ class Operator:
             )
             if source is not None and target is not None:
                 if self._is_migration_complete(tag, target):
-                    self._owners.finish_key_migration(tag, source, target)
+                    self._slot_owner_checks.finish_key_migration(tag, source, target)
                     return
                 source.log_action(f"SETSLOT {tag} to {target}")
                 if (yield from self._try_migrating_keys(tag, source, target)):
                     yield 10 * self._cluster.latency_s
                     if self._is_migration_complete(tag, target):
                         continue
-            yield 0.3 * self._settings.timeout_s
+            yield 0.3 * self._settings.node_timeout_s
 
     def _primary_owning(self, slot: int) -> Node | None:
         found = [node for node in self._cluster.nodes if node.is_primary]
         found = [
-            node for node in found if node.is_loaded and node.gossip.myself.slot_mask >> slot & 1
+            node
+            for node in found
+            if node.is_loaded and node.gossip_state.myself.slot_mask >> slot & 1
         ]
         return found[0] if len(found) == 1 else None
 
@@ -107,7 +117,7 @@ class Operator:
         for node in self._cluster.nodes:
             if not (node.is_up and node.is_loaded):
                 return False
-            state, owner = node.gossip, node.gossip.owner_of(TRACKED_SLOTS[tag])
+            state, owner = node.gossip_state, node.gossip_state.owner_of(TRACKED_SLOTS[tag])
             # Another slot may be open because a node has loaded a snapshot that it didn't write.
             is_open = (
                 TRACKED_SLOTS[tag] in state.migrating_to
@@ -115,20 +125,20 @@ class Operator:
             )
             if is_open or owner is None or owner.node_id != target.node_id:
                 return False
-        return target.cluster_part.view.is_healthy
+        return target.cluster_part.routing_state.is_healthy
 
-    def _setslot(self, node: Node, tag: str, *arguments: Argument) -> Operation[bool]:
+    def _setslot(self, node: Node, tag: str, *arguments: Argument) -> SimCoroutine[bool]:
         reply = yield from self._client.call_node(
             node.ip, "CLUSTER", "SETSLOT", TRACKED_SLOTS[tag], *arguments
         )
         return bool(reply == b"OK")
 
-    def _try_migrating_keys(self, tag: str, source: Node, target: Node) -> Operation[bool]:
+    def _try_migrating_keys(self, tag: str, source: Node, target: Node) -> SimCoroutine[bool]:
         source_id, target_id = source.node_id, target.node_id
-        if not target.owns(tag):
+        if not target.owns_key(tag):
             if not (yield from self._setslot(target, tag, "IMPORTING", source_id)):
                 return False
-            if source.owns(tag) and not (
+            if source.owns_key(tag) and not (
                 yield from self._setslot(source, tag, "MIGRATING", target_id)
             ):
                 return False
@@ -136,19 +146,19 @@ class Operator:
                 return False
         if not (yield from self._setslot(target, tag, "NODE", target_id)):
             return False
-        if source.owns(tag) and source.machine.keyspace.keys_in_slot(TRACKED_SLOTS[tag]):
+        if source.owns_key(tag) and source.machine.keyspace.count_keys_in_slot(TRACKED_SLOTS[tag]):
             # A failover has brought back keys, so give the slot to the target regardless.
             yield from self._client.call_node(target.ip, "CLUSTER", "BUMPEPOCH")
         for node in self._cluster.nodes:
             if (
                 node.is_primary
                 and node is not target
-                and TRACKED_SLOTS[tag] in node.gossip.importing_from
+                and TRACKED_SLOTS[tag] in node.gossip_state.importing_from
             ):
                 yield from self._setslot(node, tag, "STABLE")
         return (yield from self._setslot(source, tag, "NODE", target_id))
 
-    def _move_keys(self, tag: str, source: Node, target: Node) -> Operation[bool]:
+    def _move_keys(self, tag: str, source: Node, target: Node) -> SimCoroutine[bool]:
         ask = self._client.call_node
         while keys := (
             yield from ask(source.ip, "CLUSTER", "GETKEYSINSLOT", TRACKED_SLOTS[tag], 5)
@@ -157,21 +167,23 @@ class Operator:
                 return False
             arguments: list[Argument] = [target.ip, PORT, "", 0, 400, "REPLACE", "KEYS", *keys]
             reply = yield from ask(source.ip, "MIGRATE", *arguments)
-            if self._owners and (isinstance(reply, NoReplyError) or "IOERR" in str(reply)):
-                self._owners.inspect()
-                self._owners.interrupt_key_migrations()
+            if self._slot_owner_checks and (
+                isinstance(reply, NoReplyError) or "IOERR" in str(reply)
+            ):
+                self._slot_owner_checks.check_owners_and_rivals()
+                self._slot_owner_checks.interrupt_key_migrations()
             if isinstance(reply, Exception):
                 return False
-            while self.keeps_slot_open:
+            while self.should_leave_slot_open:
                 self.is_keeping_slot_open = True
                 yield 0.05
             self.is_keeping_slot_open = False
             # Requests must arrive while the slot is open.
-            yield self._rng.choice([0, 0, 0.2 * self._settings.timeout_s**0.5])
+            yield self._rng.choice([0, 0, 0.2 * self._settings.node_timeout_s**0.5])
         return True
 
 
-def _anchor_slot(node: Node) -> int:
+def _shard_identifying_slot(node: Node) -> int:
     """Return a slot that identifies a primary's shard because it never moves, or -1."""
-    mask = node.gossip.myself.slot_mask & ~sum(1 << slot for slot in TRACKED_SLOTS.values())
+    mask = node.gossip_state.myself.slot_mask & ~sum(1 << slot for slot in TRACKED_SLOTS.values())
     return mask.bit_length() - 1

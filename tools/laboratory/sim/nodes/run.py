@@ -10,13 +10,13 @@ from attrs import Factory, define
 
 from .....node.protocol_events import SyncStep
 from .....node.runtime.clients.containment import FailedAssertionError
-from ..verdict import NotConverged, Outcome, Violation
+from ..verdict import NotConverged, SimulationOutcome, Violation
 from . import limits
 from .checks import stored_writes
-from .checks.all import Checks
+from .checks.all import InvariantChecks
 from .checks.stored_writes import TRACKED_SLOTS, TRACKED_TAGS
 from .cluster import Cluster, Node
-from .episodes import Episodes
+from .episodes import FaultEpisodeRunner
 from .history import linearizability_violations
 from .load import APPEND_KEY_SUFFIXES, ClientLoad
 from .swarm import ClusterKind, Settings
@@ -25,8 +25,8 @@ from .system.world import Process
 _UNTRACKED_KEY_COUNT: Final = 8
 #: A run plays episodes until it has reached either limit. Time is measured in node timeouts.
 _MAX_EPISODES: Final = 10
-_MAX_RUN_NODE_TIMEOUTS: Final = 40
-_MAX_RUN_NODE_TIMEOUTS_WITH_DEFAULTS: Final = 3
+_RUN_LENGTH_IN_NODE_TIMEOUTS: Final = 40
+_DEFAULTS_RUN_LENGTH_IN_TIMEOUTS: Final = 3
 #: The time for recovery. It covers the minute for which a forgotten node is banned, and the minute
 #: for which the planner skips a step that has failed repeatedly.
 _RECOVERY_TIMEOUT_S: Final = 150
@@ -44,7 +44,7 @@ _CPU_LIMIT_S: Final = 120
 
 
 @define(eq=False)
-class RunOutcome(Outcome):
+class RunOutcome(SimulationOutcome):
     """The result of a run. `details` has the merged log, if it was requested."""
 
     write_count: int = 0
@@ -64,7 +64,7 @@ class Run(Cluster):
         super().__init__(seed, shards, replicas, spares, **settings.directives)
         self.latency_s = settings.latency_s
         self._settings = settings
-        self._checks = Checks(self, settings)
+        self._checks = InvariantChecks(self, settings)
         self.outcome = RunOutcome(seed)
         if not settings.uses_defaults:
             limits.vary_limits(self)
@@ -103,25 +103,27 @@ class Run(Cluster):
     def _run_phases(self) -> None:
         settings = self._settings
         if settings.kind is ClusterKind.CLASSIC:
-            self.create(settings.layout.replica_counts)
-        if not self.run_until_healthy(30 + 4 * settings.timeout_s):
-            raise NotConverged("forming", self.status())
+            self.create_classic_cluster(settings.layout.replica_counts)
+        if not self.run_until_healthy(30 + 4 * settings.node_timeout_s):
+            raise NotConverged("forming", self.unsettled_reason())
         # Some rules depend on whether a node has any keys, so leave some shards empty.
         self.write_keys(self.rng.choice([0, _UNTRACKED_KEY_COUNT, _UNTRACKED_KEY_COUNT]))
         self._checks.start()
         load = ClientLoad(self, settings, self._checks)
         load.start()
-        episodes = Episodes(self, settings, self._checks, load)
+        episodes = FaultEpisodeRunner(self, settings, self._checks, load)
         self.outcome.event_counts = episodes.triggers.event_counts
         timeouts = (
-            _MAX_RUN_NODE_TIMEOUTS_WITH_DEFAULTS
+            _DEFAULTS_RUN_LENGTH_IN_TIMEOUTS
             if settings.uses_defaults
-            else _MAX_RUN_NODE_TIMEOUTS
+            else _RUN_LENGTH_IN_NODE_TIMEOUTS
         )
-        ends_s = self.now + min(timeouts * settings.timeout_s, 45)
+        ends_s = self.now + min(timeouts * settings.node_timeout_s, 45)
         played = 0
         while played < _MAX_EPISODES and self.now < ends_s:
-            played += episodes.play(prefers_healthy_start=not played and not settings.uses_defaults)
+            played += episodes.run_random_episode(
+                prefers_healthy_start=not played and not settings.uses_defaults
+            )
             self.run(0.01)
         episodes.faults.is_stopped = episodes.operator.is_paused = True
         self.log_line("app", "== no more faults")
@@ -133,10 +135,10 @@ class Run(Cluster):
             _require_no_violations("complete AOF", self._differences_after_restart())
         # Any violation that the checks have just reported is raised by the next event.
         self.run(0)
-        self.outcome.checker = "passed"
-        self.outcome.text = f"{len(self._checks.ledger.writes)} acknowledged writes"
+        self.outcome.failed_checker = "passed"
+        self.outcome.failure_message = f"{len(self._checks.ledger.writes)} acknowledged writes"
 
-    def _wait_for_recovery(self, episodes: Episodes) -> None:
+    def _wait_for_recovery(self, episodes: FaultEpisodeRunner) -> None:
         """Wait until the cluster reports that it is healthy, and has done so for a moment."""
         settings, counts = self._settings, episodes.triggers.event_counts
         seconds = (
@@ -144,30 +146,32 @@ class Run(Cluster):
             if settings.kind is ClusterKind.CLASSIC
             else _RECOVERY_TIMEOUT_S
         )
-        deadline, before = self.now + seconds + 10 * settings.timeout_s, counts.copy()
+        deadline, before = self.now + seconds + 10 * settings.node_timeout_s, counts.copy()
         for node in self.nodes:
             node.disk.repair()
         while not self._stays_settled(episodes):
             for name in _LIVELOCK_EVENTS:
                 if counts[name] - before[name] > _LIVELOCK_THRESHOLD:
-                    raise NotConverged("livelock", f"'{name}' keeps happening: {self.status()}")
+                    raise NotConverged(
+                        "livelock", f"'{name}' keeps happening: {self.unsettled_reason()}"
+                    )
             if self.now > deadline or self.crashes:
-                raise NotConverged("recovery", self.status())
+                raise NotConverged("recovery", self.unsettled_reason())
             self.run(0.25)
 
-    def _stays_settled(self, episodes: Episodes) -> bool:
+    def _stays_settled(self, episodes: FaultEpisodeRunner) -> bool:
         if not episodes.faults.have_all_ended or episodes.operator.is_busy:
             return False
         episodes.resume_planner()
-        episodes.accept_losses()
-        if not self.is_settled or self.until(lambda: not self.is_settled, 0.5):
+        episodes.give_up_on_lost_disks()
+        if not self.is_settled or self.run_until(lambda: not self.is_settled, 0.5):
             return False
         return self.is_settled_and_healthy()
 
     # --- the final checks -------------------------------------------------------------------------
 
     def _check_data(self, load: ClientLoad) -> None:
-        self._checks.inspect()
+        self._checks.check_all_nodes()
         self.client = self.new_client()
         values = {
             tag + name: self.call("GET", tag + name) or b""
@@ -185,19 +189,19 @@ class Run(Cluster):
             )
         if self._settings.kind is ClusterKind.DURABLE:
             _require_no_violations(
-                "linearizability", linearizability_violations(load.records, values)
+                "linearizability", linearizability_violations(load.append_records, values)
             )
 
         def differences() -> list[str]:
             pairs = [(node, node.primary) for node in self.nodes if node.primary]
             return [f"{a} differs from {b}" for a, b in pairs if a.digest() != b.digest()]
 
-        if not self.until(lambda: not differences(), 15):
+        if not self.run_until(lambda: not differences(), 15):
             _require_no_violations("convergence", differences())
 
     def _differences_after_restart(self) -> Iterator[str]:
         """Restart all nodes, and compare what they load with what they had."""
-        self.wait_for_cleanup()
+        self.wait_for_leftover_deletion()
         self.run(0.2)  # A replica may not have written the last commands yet.
         before = {
             (node, tag): stored_writes.slot_contents(node, tag)
@@ -207,7 +211,7 @@ class Run(Cluster):
         for node in self.nodes:
             node.restart()
             self.isolate(node)
-        if not self.until(lambda: all(node.is_loaded for node in self.nodes), 10):
+        if not self.run_until(lambda: all(node.is_loaded for node in self.nodes), 10):
             yield "a node can't load its files"
             return
         for (node, tag), keys in before.items():
@@ -216,7 +220,7 @@ class Run(Cluster):
                 yield f"{node} has loaded a different {key} after a restart"
 
     def _shape_errors(self) -> Iterator[str]:
-        primaries = [node for node in self.nodes if node.gossip.myself.slot_mask]
+        primaries = [node for node in self.nodes if node.gossip_state.myself.slot_mask]
         shards, replicas = len(self._settings.layout.replica_counts), None
         if self._settings.kind is not ClusterKind.CLASSIC:
             # A request for a new shape may have been lost, so ask the cluster.
@@ -226,7 +230,7 @@ class Run(Cluster):
             primaries = [
                 node
                 for node in primaries
-                if node.gossip.myself.slot_mask.bit_count() > _MAX_MIGRATED_SLOTS
+                if node.gossip_state.myself.slot_mask.bit_count() > _MAX_MIGRATED_SLOTS
             ]
         if len(primaries) != shards:
             yield f"{len(primaries)} nodes own slots instead of {shards}"

@@ -61,7 +61,7 @@ _LARGE_LAYOUTS: Final = {
     ClusterKind.DURABLE: Layout(ClusterKind.DURABLE, 6, [(2, 1), (3, 1), (2, 2)]),
 }
 _LARGE_LAYOUT_SEED_PERIOD: Final = 23
-_DEFAULT_TIMEOUT_MS: Final = 15_000
+_DEFAULT_NODE_TIMEOUT_MS: Final = 15_000
 #: One in this many seeds uses the default settings. It shares no factor with the number of layouts
 #: of any kind.
 _DEFAULT_SETTINGS_SEED_PERIOD: Final = 11
@@ -94,13 +94,15 @@ class Settings:
         return self.has_aof and self.directives.get("appendfsync") == "always"
 
     @property
-    def timeout_s(self) -> float:
+    def node_timeout_s(self) -> float:
         """The node timeout, which is the unit for the duration of faults."""
-        return int(str(self.directives.get("cluster_node_timeout", _DEFAULT_TIMEOUT_MS))) / 1000
+        return (
+            int(str(self.directives.get("cluster_node_timeout", _DEFAULT_NODE_TIMEOUT_MS))) / 1000
+        )
 
     @property
     def requests_per_second(self) -> float:
-        return 7 / math.pow(self.timeout_s, 0.7)
+        return 7 / math.pow(self.node_timeout_s, 0.7)
 
     def __str__(self) -> str:
         layout = self.layout
@@ -121,7 +123,7 @@ class Settings:
         )
 
 
-def draw_settings(
+def settings_from_seed(
     seed: int, faults: Sequence[str], episodes: Sequence[str], kind: ClusterKind | None = None
 ) -> Settings:
     """Return the settings of a seed, with the given episodes and some of the given faults."""

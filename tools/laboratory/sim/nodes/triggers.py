@@ -21,7 +21,7 @@ from .....node.protocol_events import (
 )
 from .checks.stored_writes import TRACKED_TAGS
 from .cluster import Cluster, Node
-from .faults import Faults
+from .faults import FaultInjector
 from .load import ClientLoad
 
 #: These happen all the time, so they are counted, but attract no faults.
@@ -64,20 +64,22 @@ _EVENT_NAMES_BY_TYPE: Final = {
 _MIGRATION_STATES: Final = (
     "snapshotting", "streaming", "failover-paused", "failover-granted", "success", "failed",
 )  # fmt: skip
-_PLAN_STEPS: Final = ("follow", "detach", "forget", "lead", "take-over", "move")
+_PLANNER_STEP_KINDS: Final = ("follow", "detach", "forget", "lead", "take-over", "move")
 #: The events that a long series of runs must contain.
-EVENT_NAMES: Final = (
+REQUIRED_EVENT_NAMES: Final = (
     *_EVENT_NAMES_BY_TYPE.values(),
     *_ROUTINE_EVENT_NAMES.values(),
     *(step.value for step in (*SyncStep, *PersistenceStep)),
     *(f"migration: {state}" for state in _MIGRATION_STATES),
-    *(f"plan: {kind}" for kind in _PLAN_STEPS),
+    *(f"plan: {kind}" for kind in _PLANNER_STEP_KINDS),
 )
 #: The steps of a migration at which a fault is most likely to do harm.
-MIGRATION_STEPS: Final = tuple(f"migration: {state}" for state in _MIGRATION_STATES[1:5])
+RISKY_MIGRATION_EVENT_NAMES: Final = tuple(
+    f"migration: {state}" for state in _MIGRATION_STATES[1:5]
+)
 #: Requests are sent at these events, because they must not slip through.
 _HANDOVER_EVENTS: Final = (MigrationStepped, KeysMigrated, events.PausedOffsetReceived)
-_QUICK_FAULTS: Final = (
+_INSTANT_NODE_FAULTS: Final = (
     "kill", "restart", "power", "isolate", "pause", "one-way", "failover", "crash", "sigterm",
     "rewrite",
 )  # fmt: skip
@@ -103,7 +105,7 @@ def event_name(event: ProtocolEvent) -> str | None:
 class FaultTriggers:
     """Spends a budget of faults on protocol events, preferring the kinds that are rare."""
 
-    def __init__(self, cluster: Cluster, faults: Faults, load: ClientLoad) -> None:
+    def __init__(self, cluster: Cluster, faults: FaultInjector, load: ClientLoad) -> None:
         self._cluster, self._faults, self._load = cluster, faults, load
         self._rng = Random(f"triggers {cluster.seed}")
         self.event_counts: Counter[str] = Counter()
@@ -111,7 +113,7 @@ class FaultTriggers:
         self._fault_budget = 0
         self._probability_by_event: dict[str, float] = {}
         self._fault_kinds: Sequence[str] = ()
-        cluster.observers.append(self._on_event)
+        cluster.event_observers.append(self._on_event)
 
     def arm(self, budget: int, names: Sequence[str] = (), kinds: Sequence[str] = ()) -> None:
         """Inject up to `budget` faults: at one of the named events, or at a few rare ones.
@@ -123,7 +125,7 @@ class FaultTriggers:
             self._probability_by_event = {self._rng.choice(names): 1}
             return
         names = self._rng.sample(
-            [n for n in EVENT_NAMES if n not in _ROUTINE_EVENT_NAMES.values()], 18
+            [n for n in REQUIRED_EVENT_NAMES if n not in _ROUTINE_EVENT_NAMES.values()], 18
         )
         self._probability_by_event = {
             name: 0.8 / (1 + self.event_counts[name]) ** 0.3 for name in names
@@ -136,7 +138,9 @@ class FaultTriggers:
         self.event_counts[name] += 1
         is_handover = isinstance(event, _HANDOVER_EVENTS)
         owner = node.primary or node
-        for tag in filter(owner.owns, TRACKED_TAGS) if is_handover and rng.random() < 0.5 else ():
+        for tag in (
+            filter(owner.owns_key, TRACKED_TAGS) if is_handover and rng.random() < 0.5 else ()
+        ):
             cluster.call_at(cluster.now, self._load.write_each_kind, tag)
         if (
             self._fault_budget > 0
@@ -145,9 +149,9 @@ class FaultTriggers:
         ):
             self._fault_budget -= 1
             node.log_action(f"a fault strikes at '{name}'")
-            self._inject_fault(node, self._peer_of(node, event))
+            self._inject_fault(node, self._other_node_in_event(node, event))
 
-    def _peer_of(self, node: Node, event: ProtocolEvent) -> Node:
+    def _other_node_in_event(self, node: Node, event: ProtocolEvent) -> Node:
         """Return the other node that an event involves, or a likely one."""
         peer_id: str | None = None
         match event:
@@ -164,7 +168,7 @@ class FaultTriggers:
     def _inject_fault(self, node: Node, peer: Node) -> None:
         cluster, faults, rng = self._cluster, self._faults, self._rng
         kinds = faults.filter_enabled_or_all(
-            self._fault_kinds or (_LINK_FAULTS if rng.random() < 0.5 else _QUICK_FAULTS)
+            self._fault_kinds or (_LINK_FAULTS if rng.random() < 0.5 else _INSTANT_NODE_FAULTS)
         )
         if not kinds:
             return

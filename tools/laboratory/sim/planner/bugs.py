@@ -9,8 +9,8 @@ from attrs import evolve
 from .....gossip.planner import consent, core, discovery
 from .....node.replication import readiness, replica
 from .....slots.address import Address
-from .....slots.planner import durable, layout, ordinary, placement, rules
-from .....slots.planner.shape import Plan, Presence, Shape
+from .....slots.planner import durable, layout, non_durable, placement, rules
+from .....slots.planner.shape import NodeAvailability, Plan, Shape
 from ..bug_injection import Bug, PatchFunction, always_false, always_true, do_nothing
 
 
@@ -24,7 +24,7 @@ def form_cluster_by_majority(replace: PatchFunction) -> None:
 
     def accept_majority(discovery: discovery.Discovery, *addresses: list[Address]) -> Plan | None:
         settings = discovery.settings
-        discovery.settings = evolve(settings, shape=Shape(settings.shape.size // 2 + 1, 0))
+        discovery.settings = evolve(settings, shape=Shape(settings.shape.node_count // 2 + 1, 0))
         try:
             return maybe_obstacle(discovery, *addresses)
         finally:
@@ -62,9 +62,9 @@ def shape_from_dns(replace: PatchFunction) -> None:
     def derive(planner: core.Planner, now: int) -> None:
         tick(planner, now)
         shape = planner.declaration and planner.declaration.shape
-        count = len(planner.search._resolved_addresses)
-        if shape and 0 < count // shape.copies < shape.shards:
-            planner.set_shape(shape._replace(shards=count // shape.copies))
+        count = len(planner.discovery._resolved_addresses)
+        if shape and 0 < count // shape.nodes_per_shard < shape.shards:
+            planner.set_shape(shape._replace(shards=count // shape.nodes_per_shard))
 
     replace(tick, derive, only_in=core.Planner)
 
@@ -75,7 +75,7 @@ def shape_from_command_line(replace: PatchFunction) -> None:
 
     def start(planner: core.Planner, *arguments: Any) -> None:
         initialize(planner, *arguments)
-        saved, shape = planner.declaration, planner.search.settings.shape
+        saved, shape = planner.declaration, planner.discovery.settings.shape
         if saved is not None and saved.shape != shape:
             planner.declaration = saved._replace(version=saved.version + 1, shape=shape)
 
@@ -107,7 +107,7 @@ def reassign_slots_despite_aof(replace: PatchFunction) -> None:
 
 def reassign_slots_while_primary_down(replace: PatchFunction) -> None:
     """Reassign a shard's slots while its former primary is down."""
-    replace(ordinary.possible_data_holders, _return_empty_list)
+    replace(non_durable.possible_data_holders, _return_empty_list)
 
 
 def sync_from_unknown_node(replace: PatchFunction) -> None:
@@ -117,22 +117,28 @@ def sync_from_unknown_node(replace: PatchFunction) -> None:
 
 def take_over_without_proof(replace: PatchFunction) -> None:
     """Treat prolonged silence as proof that a node has been replaced."""
-    replace(layout.is_replaced, lambda node, _: node.presence >= Presence.LONG_SILENT)
+    replace(
+        layout.is_superseded_by_name,
+        lambda node, _: node.availability >= NodeAvailability.LONG_UNRESPONSIVE,
+    )
 
 
 def reassign_slots_in_minority(replace: PatchFunction) -> None:
     """Let nodes in a long-lasting minority partition continue without the others."""
-    replace(layout.is_overdue_for_replacement, lambda node, _: node.presence is Presence.OVERDUE)
+    replace(
+        layout.is_overdue_for_replacement,
+        lambda node, _: node.availability is NodeAvailability.DUE_FOR_REPLACEMENT,
+    )
 
 
 def treat_durable_as_ordinary(replace: PatchFunction) -> None:
     """Treat a durable shard like a non-durable one."""
-    replace(durable.plan_succession, ordinary.plan_succession)
+    replace(durable.plan_succession, non_durable.plan_succession)
 
 
 def leave_without_release(replace: PatchFunction) -> None:
     """Let a member leave its durable shard without being released first."""
-    replace(durable.needs_release, always_false)
+    replace(durable.needs_release_by_primary, always_false)
 
 
 def swap_member_without_spare(replace: PatchFunction) -> None:
@@ -162,13 +168,16 @@ def swap_without_gain(replace: PatchFunction) -> None:
 
     def exchanges(found: layout.Layout) -> Iterator[tuple[object, ...]]:
         replicas = [
-            (s, node) for s in found.kept_shards for node in s.active_members if not node.is_primary
+            (s, node)
+            for s in found.shards_to_keep
+            for node in s.non_spare_members
+            if not node.is_primary
         ]
         for (home, node), (shard, other) in permutations(replicas, 2):
             if (
                 home.placement_penalty(node)
                 and shard is not home
-                and other.report.place != node.report.place
+                and other.report.location != node.report.location
             ):
                 yield home, node, shard, other
 
@@ -182,7 +191,7 @@ def undo_manual_slot_moves(replace: PatchFunction) -> None:
 
 def empty_node_waits_for_consent(replace: PatchFunction) -> None:
     """Make an empty node wait for consent from nodes that compute a different plan."""
-    replace(core.needs_no_consent, always_false)
+    replace(core.may_proceed_without_consent, always_false)
 
 
 def ignore_primaries_per_zone(replace: PatchFunction) -> None:
@@ -193,13 +202,15 @@ def ignore_primaries_per_zone(replace: PatchFunction) -> None:
 class BugSearch(NamedTuple):
     """The checkers and options needed to detect a bug."""
 
-    checkers: str
-    overrides: dict[str, object]
+    checker_names: str
+    option_overrides: dict[str, object]
     #: The seed at which tests start searching, to save time.
     first_seed: int = 0
 
 
-def _bug_search(checkers: str, faults: str, first_seed: int = 0, **overrides: object) -> BugSearch:
+def _make_bug_search(
+    checkers: str, faults: str, first_seed: int = 0, **overrides: object
+) -> BugSearch:
     return BugSearch(
         checkers, {"faults": tuple(faults.split()), "is_durable": False, **overrides}, first_seed
     )
@@ -207,13 +218,15 @@ def _bug_search(checkers: str, faults: str, first_seed: int = 0, **overrides: ob
 
 #: Each bug is detected by at least one of the seeds 0 to 199.
 BUG_SEARCHES: Final[dict[Callable[[PatchFunction], None], BugSearch]] = {
-    form_cluster_by_majority: _bug_search("one", "restart-all", 1, lists_all=False, spare_count=0),
-    form_cluster_despite_silent_addresses: _bug_search(
+    form_cluster_by_majority: _make_bug_search(
+        "one", "restart-all", 1, lists_all=False, spare_count=0
+    ),
+    form_cluster_despite_silent_addresses: _make_bug_search(
         "one", "restart-all", 1, lists_all=True, spare_count=2
     ),
-    act_without_consent: _bug_search("turns", ""),
+    act_without_consent: _make_bug_search("turns", ""),
     # With high latency, the acting node misses that the shape has changed again.
-    consent_to_two_steps: _bug_search(
+    consent_to_two_steps: _make_bug_search(
         "turns",
         "shape",
         6,
@@ -226,34 +239,36 @@ BUG_SEARCHES: Final[dict[Callable[[PatchFunction], None], BugSearch]] = {
         late_percent=0,
         copy_ms=0,
     ),
-    ignore_cluster_id: _bug_search("one", "foreign-node"),
-    shape_from_dns: _bug_search("still", "dns", 13, lists_all=True),
-    shape_from_command_line: _bug_search("still", "shape restart", 13, fault_count=5),
-    forget_node_immediately: _bug_search("still", "restart", 6),
-    leave_before_in_sync: _bug_search("kept", "shape", copy_ms=8_000),
-    move_to_shard_without_replicas: _bug_search("kept", "shape", 27),
-    reassign_slots_despite_aof: _bug_search(
+    ignore_cluster_id: _make_bug_search("one", "foreign-node"),
+    shape_from_dns: _make_bug_search("still", "dns", 13, lists_all=True),
+    shape_from_command_line: _make_bug_search("still", "shape restart", 13, fault_count=5),
+    forget_node_immediately: _make_bug_search("still", "restart", 6),
+    leave_before_in_sync: _make_bug_search("kept", "shape", copy_ms=8_000),
+    move_to_shard_without_replicas: _make_bug_search("kept", "shape", 27),
+    reassign_slots_despite_aof: _make_bug_search(
         "kept", "restart outage", 21, shape=Shape(3, 0), has_aof=True, spare_count=2
     ),
-    reassign_slots_while_primary_down: _bug_search(
+    reassign_slots_while_primary_down: _make_bug_search(
         "kept", "wipe-successor", 8, shape=Shape(3, 1), fault_count=1
     ),
-    sync_from_unknown_node: _bug_search("kept", "foreign-node", 6),
-    take_over_without_proof: _bug_search("owners still", "partition outage", 3),
-    reassign_slots_in_minority: _bug_search(
+    sync_from_unknown_node: _make_bug_search("kept", "foreign-node", 6),
+    take_over_without_proof: _make_bug_search("owners still", "partition outage", 3),
+    reassign_slots_in_minority: _make_bug_search(
         "owners", "partition outage", 23, shape=Shape(3, 0), has_aof=False, spare_count=4
     ),
-    treat_durable_as_ordinary: _bug_search("owners", "wipe", is_durable=True, has_aof=True),
-    leave_without_release: _bug_search("members", "shape", 1, is_durable=True, has_aof=True),
-    swap_member_without_spare: _bug_search("members", "shape", 9, is_durable=True, has_aof=True),
-    keep_badly_placed_witness: _bug_search("members", "", is_durable=True, has_aof=True),
-    ready_during_full_sync: _bug_search(
+    treat_durable_as_ordinary: _make_bug_search("owners", "wipe", is_durable=True, has_aof=True),
+    leave_without_release: _make_bug_search("members", "shape", 1, is_durable=True, has_aof=True),
+    swap_member_without_spare: _make_bug_search(
+        "members", "shape", 9, is_durable=True, has_aof=True
+    ),
+    keep_badly_placed_witness: _make_bug_search("members", "", is_durable=True, has_aof=True),
+    ready_during_full_sync: _make_bug_search(
         "ready", "rolling-restart", 2, copy_ms=15_000, shape=Shape(2, 1)
     ),
-    hand_over_to_stopping: _bug_search("ready", "stop", shape=Shape(3, 2)),
-    swap_without_gain: _bug_search("ends", "", 4, zone_count=2),
-    undo_manual_slot_moves: _bug_search("still", "manual-move"),
-    empty_node_waits_for_consent: _bug_search("ends", "mixed-versions"),
-    ignore_primaries_per_zone: _bug_search("spread", "restart", zone_count=3),
+    hand_over_to_stopping: _make_bug_search("ready", "stop", shape=Shape(3, 2)),
+    swap_without_gain: _make_bug_search("ends", "", 4, zone_count=2),
+    undo_manual_slot_moves: _make_bug_search("still", "manual-move"),
+    empty_node_waits_for_consent: _make_bug_search("ends", "mixed-versions"),
+    ignore_primaries_per_zone: _make_bug_search("spread", "restart", zone_count=3),
 }
 BUGS: Final[dict[str, Bug]] = {bug.__name__: bug for bug in BUG_SEARCHES}

@@ -51,15 +51,15 @@ class Network(Protocol):
     """The interface between the bus and the rest of the simulation."""
 
     now: int
-    timeout_ms: int
+    node_timeout_ms: int
     link_count: int
     all_slots: SlotSet
     links: dict[int, Link]
     forgotten_ids: set[str]
 
     @property
-    def by_id(self) -> Mapping[str, "BusNode"]: ...
-    def on_link(self, opener: "BusNode", acceptor: "BusNode") -> None: ...
+    def nodes_by_id(self) -> Mapping[str, "BusNode"]: ...
+    def on_link_opened(self, opener: "BusNode", acceptor: "BusNode") -> None: ...
     def count_heartbeats(self, sender: "BusNode", count: int) -> None: ...
 
 
@@ -74,27 +74,27 @@ class BusNode:
         self.is_up = False
         #: Only nodes on the same side of a partition reach each other.
         self.partition_side = 0
-        self.outbound: dict[str, Link] = {}
-        self.inbound: dict[str, Link] = {}
+        self.outbound_links: dict[str, Link] = {}
+        self.inbound_links: dict[str, Link] = {}
         #: (send time, link, message). A message of None represents a heartbeat.
         self.inbox: deque[tuple[int, Link, Message | None]] = deque()
         #: The members without a working link, and when each link was lost.
         self.link_lost_at: dict[str, int] = {}
-        self.silent_ids: set[str] = set()
+        self.unresponsive_ids: set[str] = set()
         self._banned_until: dict[str, int] = {}
         self._peers: dict[str, Peer] = {}
         self._peer_list: tuple[Peer, ...] = ()
         #: A cache of the unassigned slots, or None if it must be recomputed.
-        self._unassigned: SlotSet | None = None
-        self._changed_ids: dict[str, None] = {}
+        self._unassigned_slots_cache: SlotSet | None = None
+        self._stale_peer_ids: dict[str, None] = {}
 
     def start_bus(self, address: Address) -> None:
         self.is_up, self.myself.address = True, address
         self.link_lost_at = dict.fromkeys(self.known_nodes, self.world.now)
         del self.link_lost_at[self.node_id]
-        for collection in (self.silent_ids, self._banned_until, self.inbox):
+        for collection in (self.unresponsive_ids, self._banned_until, self.inbox):
             collection.clear()
-        self._changed_ids.update(dict.fromkeys(self.known_nodes))
+        self._stale_peer_ids.update(dict.fromkeys(self.known_nodes))
 
     def can_reach(self, other: "BusNode") -> bool:
         return self.is_up and other.is_up and self.partition_side == other.partition_side
@@ -102,55 +102,57 @@ class BusNode:
     # --- the planner's view -----------------------------------------------------------------------
 
     def peers(self) -> tuple[Peer, ...]:
-        if self._changed_ids:
-            for node_id in self._changed_ids:
+        if self._stale_peer_ids:
+            for node_id in self._stale_peer_ids:
                 if node_id in self.known_nodes:
-                    self._peers[node_id] = self._peer(self.known_nodes[node_id])
+                    self._peers[node_id] = self._build_peer(self.known_nodes[node_id])
                 else:
                     self._peers.pop(node_id, None)
-            self._changed_ids.clear()
+            self._stale_peer_ids.clear()
             self._peer_list = tuple(self._peers.values())
         return self._peer_list
 
-    def _peer(self, record: NodeRecord) -> Peer:
+    def _build_peer(self, record: NodeRecord) -> Peer:
         node_id = record.node_id
-        link, inbound = self.outbound.get(node_id), self.inbound.get(node_id)
+        link, inbound = self.outbound_links.get(node_id), self.inbound_links.get(node_id)
         return Peer(
             *(node_id, record.name, record.primary_id, record.slots, record.epoch),
-            *(node_id in self.silent_ids, 0, record.address),
+            *(node_id in self.unresponsive_ids, 0, record.address),
             None if link is None else link.link_id,
             None if inbound is None else inbound.link_id,
         )
 
     def unassigned_slots(self) -> SlotSet:
-        if self._unassigned is None:
+        if self._unassigned_slots_cache is None:
             masks = (record.slots.mask for record in self.known_nodes.values())
-            self._unassigned = self.world.all_slots - SlotSet(reduce(or_, filter(None, masks), 0))
-        return self._unassigned
+            self._unassigned_slots_cache = self.world.all_slots - SlotSet(
+                reduce(or_, filter(None, masks), 0)
+            )
+        return self._unassigned_slots_cache
 
     # ---- links ----
 
-    def cut(self, link: Link, delay_ms: int) -> None:
+    def cut_link(self, link: Link, delay_ms: int) -> None:
         """Cut an outbound link. Both ends detect this after `delay_ms`."""
         if link.cut_detected_at is None:
             link.cut_detected_at = self.world.now + delay_ms
             if link.acceptor.node_id in self.known_nodes:
                 self.link_lost_at.setdefault(link.acceptor.node_id, self.world.now)
         if not delay_ms:
-            self._close(link)
+            self._close_link(link)
 
-    def _close(self, link: Link) -> None:
+    def _close_link(self, link: Link) -> None:
         other = link.acceptor
-        del self.outbound[other.node_id], other.inbound[self.node_id]
+        del self.outbound_links[other.node_id], other.inbound_links[self.node_id]
         del self.world.links[link.link_id]
-        self._changed_ids[other.node_id] = other._changed_ids[self.node_id] = None
+        self._stale_peer_ids[other.node_id] = other._stale_peer_ids[self.node_id] = None
 
     def tick_links(self) -> None:
         world = self.world
         for node_id, since in list(self.link_lost_at.items()):
-            link, other = self.outbound.get(node_id), world.by_id.get(node_id)
+            link, other = self.outbound_links.get(node_id), world.nodes_by_id.get(node_id)
             if link is not None and world.now >= (link.cut_detected_at or 0):
-                self._close(link)
+                self._close_link(link)
                 link = None
             if (
                 node_id in world.forgotten_ids
@@ -164,12 +166,16 @@ class BusNode:
             )
             if link is None and other is not None and is_at_known_address and self.can_reach(other):
                 self._connect(other)
-            elif world.now - since >= world.timeout_ms and node_id not in self.silent_ids:
-                self.silent_ids.add(node_id)
-                self._changed_ids[node_id] = None
+            elif (
+                world.now - since >= world.node_timeout_ms and node_id not in self.unresponsive_ids
+            ):
+                self.unresponsive_ids.add(node_id)
+                self._stale_peer_ids[node_id] = None
 
     def _latest_peer_ban_expiry(self, node_id: str) -> int:
-        others = [link.acceptor for link in self.outbound.values() if link.cut_detected_at is None]
+        others = [
+            link.acceptor for link in self.outbound_links.values() if link.cut_detected_at is None
+        ]
         return max((other._banned_until.get(node_id, 0) for other in others), default=0)
 
     def _connect(self, other: "BusNode") -> None:
@@ -177,21 +183,21 @@ class BusNode:
         world.link_count += 1
         world.count_heartbeats(self, 2)
         link = world.links[world.link_count] = Link(world.link_count, self, other)
-        self.outbound[other.node_id] = other.inbound[self.node_id] = link
+        self.outbound_links[other.node_id] = other.inbound_links[self.node_id] = link
         del self.link_lost_at[other.node_id]
-        self.silent_ids.discard(other.node_id)
-        self._changed_ids[other.node_id] = other._changed_ids[self.node_id] = None
+        self.unresponsive_ids.discard(other.node_id)
+        self._stale_peer_ids[other.node_id] = other._stale_peer_ids[self.node_id] = None
         if self.node_id in other.known_nodes:
-            other.add(self)
+            other.add_known_node(self)
         for node_id, until in list(other._banned_until.items()):
             if until > world.now:
                 self.forget(node_id, until)
-        for node_id in sorted(other.outbound.keys() - self.known_nodes.keys()):
-            third = other.outbound[node_id].acceptor
+        for node_id in sorted(other.outbound_links.keys() - self.known_nodes.keys()):
+            third = other.outbound_links[node_id].acceptor
             if not self.is_banned(node_id):
-                self.add(third)
+                self.add_known_node(third)
                 if third.can_reach(other) and not third.is_banned(self.node_id):
-                    third.add(self)
+                    third.add_known_node(self)
         self.process_heartbeat(other)
         self._apply_slot_updates(other)
 
@@ -200,9 +206,9 @@ class BusNode:
     def is_banned(self, node_id: str) -> bool:
         return self._banned_until.get(node_id, 0) > self.world.now
 
-    def add(self, other: "BusNode") -> None:
+    def add_known_node(self, other: "BusNode") -> None:
         """Add a node to this node's view, or update its address."""
-        self.world.on_link(self, other)
+        self.world.on_link_opened(self, other)
         self._banned_until.pop(other.node_id, None)
         self._get_or_create_record(other.node_id).address = other.myself.address
 
@@ -210,30 +216,30 @@ class BusNode:
         if node_id not in self.known_nodes:
             self.known_nodes[node_id] = NodeRecord(node_id, node_id, NO_ADDRESS)
             self.link_lost_at[node_id] = self.world.now
-        self._changed_ids[node_id] = None
+        self._stale_peer_ids[node_id] = None
         return self.known_nodes[node_id]
 
     def forget(self, node_id: str, until: int) -> None:
         if node_id not in self.known_nodes or node_id in (self.node_id, self.myself.primary_id):
             return
         del self.known_nodes[node_id]
-        self._unassigned = None
-        if node_id in self.outbound:
-            self.cut(self.outbound[node_id], 0)
-        if (link := self.inbound.get(node_id)) is not None:
-            link.opener.cut(link, 0)
+        self._unassigned_slots_cache = None
+        if node_id in self.outbound_links:
+            self.cut_link(self.outbound_links[node_id], 0)
+        if (link := self.inbound_links.get(node_id)) is not None:
+            link.opener.cut_link(link, 0)
         self.link_lost_at.pop(node_id, None)
-        self.silent_ids.discard(node_id)
+        self.unresponsive_ids.discard(node_id)
         self._banned_until[node_id] = until
         self.world.forgotten_ids.add(node_id)
-        self._changed_ids[node_id] = None
-        for link in list(self.inbound.values()):
+        self._stale_peer_ids[node_id] = None
+        for link in list(self.inbound_links.values()):
             if link.cut_detected_at is None:
                 link.opener.forget(node_id, until)
 
     def record_unresponsive_node(self, node: SilentNode) -> None:
         node_id = node.node_id
-        if node_id == self.node_id or node_id in self.outbound or self.is_banned(node_id):
+        if node_id == self.node_id or node_id in self.outbound_links or self.is_banned(node_id):
             return
         record = self._get_or_create_record(node_id)
         if not record.name:
@@ -243,8 +249,8 @@ class BusNode:
 
     def broadcast_heartbeat(self) -> None:
         """Send a heartbeat to all peers after this node's role or slots have changed."""
-        self._changed_ids[self.node_id] = None
-        for link in self.inbound.values():
+        self._stale_peer_ids[self.node_id] = None
+        for link in self.inbound_links.values():
             if link.cut_detected_at is None:
                 link.opener.inbox.append((self.world.now, link, None))
 
@@ -257,7 +263,7 @@ class BusNode:
             if record.slots and successor is not None and successor.node_id in self.known_nodes:
                 self._update_owner(successor)
             if record.slots:
-                self._unassigned = None
+                self._unassigned_slots_cache = None
             record.slots = NO_SLOTS
         else:
             if reported.slots != record.slots or reported.epoch != record.epoch:
@@ -291,13 +297,13 @@ class BusNode:
             if record.slots is not NO_SLOTS and record.slots.mask & mask and record is not claimer:
                 if record.epoch < epoch:
                     record.slots -= slots
-                    self._changed_ids[record.node_id] = None
+                    self._stale_peer_ids[record.node_id] = None
                 else:
                     won -= record.slots
         claimer.slots |= won
-        if self._unassigned is not None:
-            self._unassigned -= slots
-        self._changed_ids[claimer.node_id] = None
+        if self._unassigned_slots_cache is not None:
+            self._unassigned_slots_cache -= slots
+        self._stale_peer_ids[claimer.node_id] = None
         if claimer is self.myself or claimer is ours or previous_slots == ours.slots:
             return
         if not ours.slots and previous_slots == slots:
@@ -307,7 +313,7 @@ class BusNode:
 
     def replicate(self, primary_id: str) -> None:
         self.myself.primary_id = primary_id
-        self.world.count_heartbeats(self, len(self.outbound))
+        self.world.count_heartbeats(self, len(self.outbound_links))
         self.broadcast_heartbeat()
 
     def on_slots_lost(self, slots: SlotSet) -> None:

@@ -13,14 +13,14 @@ from .....gossip.planner.discovery import IDLE_PROBE_INTERVAL_MS
 from .....slots.planner.shape import PlanState, Step, StepKind
 from .....slots.slotset import SlotSet
 from ..bug_injection import do_nothing, inject_bugs
-from ..verdict import NotConverged, Outcome, Verdict, Violation
+from ..verdict import NotConverged, SimulationOutcome, Verdict, Violation
 from .bugs import BUGS
 from .bus import NO_ADDRESS
 from .checks import UndetectableSplitError
 from .durable import has_lost_majority
 from .node import Node
-from .stopping import Handover, is_ready
-from .swarm import Options, draw_shape
+from .stopping import ShutdownHandover, is_ready
+from .swarm import Options, random_shape
 from .traffic import Traffic
 from .world import World
 
@@ -31,7 +31,7 @@ _PROGRESS_INTERVAL_MS: Final = 20_000
 
 
 @define(eq=False)
-class PlannerOutcome(Outcome):
+class PlannerOutcome(SimulationOutcome):
     """The result of a planner simulation."""
 
     step_count: int = 0
@@ -39,7 +39,7 @@ class PlannerOutcome(Outcome):
     traffic_ratios: dict[str, float] = Factory(dict)
 
     @property
-    def line(self) -> str:
+    def summary_line(self) -> str:
         """A one-line summary."""
         if self.verdict is Verdict.OK:
             return f"seed {self.seed}: ok, {self.step_count} steps, {self.message_count} messages"
@@ -55,9 +55,9 @@ class Run:
         self.outcome = PlannerOutcome(options.seed)
         self.world = World(options)
         self._rng = self.world.rng
-        self._shape = options.shape
+        self._target_shape = options.shape
         #: Whether every shape so far has had replicas.
-        self._has_had_replicas = options.shape.replicas > 0
+        self._has_always_had_replicas = options.shape.replicas > 0
         self._had_manual_move = False
         #: When each fault ends, and the callback that ends it.
         self._scheduled_repairs: list[tuple[int, Callable[[], None]]] = []
@@ -75,37 +75,37 @@ class Run:
             else:
                 self._run_phases()
         outcome.simulated_ms, outcome.message_count = world.now, world.message_count
-        outcome.step_count = world.checks.step_count
+        outcome.step_count = world.checks.non_forget_step_count
         return outcome
 
     def _run_phases(self) -> None:
         world, options, rng = self.world, self.options, self._rng
-        for number in range(options.shape.size + options.spare_count):
+        for number in range(options.shape.node_count + options.spare_count):
             self._schedule_repair(
-                rng.choice((0, 0, 2_000)), partial(self._start, world.create(number))
+                rng.choice((0, 0, 2_000)), partial(self._start_node, world.create_node(number))
             )
         if rng.random() < 0.7:
             self._run_for(2_000)
-            self._settle()
+            self._run_until_settled()
         kinds = [kind for kind in options.faults if kind != "outage"]
         for _ in range(options.fault_count if kinds else 0):
-            self._run_for(rng.choice(options.pauses_ms))
-            world.write()
+            self._run_for(rng.choice(options.fault_intervals_ms))
+            world.write_to_served_slots()
             kind = rng.choice(kinds)
             world.log_line(f"** {kind}")
             getattr(self, "_shape_change" if kind == "shape" else f"_{kind.replace('-', '_')}")()
             world.checks.last_fault_at = world.now
             world.checks.may_have_forgotten_manual_move |= kind != "manual-move"
         while self._scheduled_repairs:
-            self._round()
+            self._run_round()
         if self._had_manual_move:
             # A shape declared since then may have been lost with the only disk that stored it.
-            self._run_for(4 * world.timeout_ms)
+            self._run_for(4 * world.node_timeout_ms)
             self._declare_shape()
-        if self._settle():
-            count = world.checks.step_count
-            self._run_for(2 * world.timeout_ms)
-            if count != world.checks.step_count:
+        if self._run_until_settled():
+            count = world.checks.non_forget_step_count
+            self._run_for(2 * world.node_timeout_ms)
+            if count != world.checks.non_forget_step_count:
                 raise NotConverged("ends", "the steps go on after the cluster has its shape")
 
     def _run_zone_outage_scenario(self) -> None:
@@ -113,37 +113,37 @@ class Run:
         world = self.world
         self._print_line(f"{'':<31}bytes per second and node")
         self._print_line("the nodes      seconds  steps  planning  heartbeats   ratio")
-        for number in range(self._shape.size + self.options.spare_count):
-            world.start(world.create(number))
-        self._settle()
-        world.write()
-        self._run_for(world.timeout_ms)
+        for number in range(self._target_shape.node_count + self.options.spare_count):
+            world.start_node(world.create_node(number))
+        self._run_until_settled()
+        world.write_to_served_slots()
+        self._run_for(world.node_timeout_ms)
         self._report_phase("form a cluster")
         self._run_for(IDLE_PROBE_INTERVAL_MS)
         self._report_phase("are idle")
         zone = [node for node in world.nodes.values() if node.place.zone == "a"]
         world.checks.last_fault_at = world.now
         for node in zone:
-            world.stop(node, is_silent=True)
-        self._run_for(4 * world.timeout_ms)
+            world.stop_node(node, is_silent=True)
+        self._run_for(4 * world.node_timeout_ms)
         served = sum(len(node.myself.slots) for node in world.nodes.values() if node.is_up)
         if served != len(world.all_slots):
             raise Violation("spread", f"only {served} slots are served without one zone")
         self._report_phase("lose a zone")
         for node in zone:
-            world.start(node, changes_address=True)
-        self._settle()
+            world.start_node(node, changes_address=True)
+        self._run_until_settled()
         self._report_phase("recover")
 
     def _report_phase(self, phase: str) -> None:
         """Report the statistics of the phase that just ended."""
         world, traffic = self.world, self.world.traffic
-        step_count = world.checks.step_count - self.outcome.step_count
+        step_count = world.checks.non_forget_step_count - self.outcome.step_count
         self.outcome.step_count += step_count
-        self.outcome.traffic_ratios[phase] = traffic.share
-        rates = traffic.text(world.now, len(world.nodes))
+        self.outcome.traffic_ratios[phase] = traffic.planner_to_heartbeat_ratio
+        rates = traffic.format_rates(world.now, len(world.nodes))
         self._print_line(
-            f"{phase:<14} {(world.now - traffic.since) / 1000:>7.1f} {step_count:>6} {rates}"
+            f"{phase:<14} {(world.now - traffic.since_ms) / 1000:>7.1f} {step_count:>6} {rates}"
         )
         world.traffic = Traffic(world.now)
 
@@ -152,9 +152,9 @@ class Run:
 
     def _run_for(self, duration_ms: int) -> None:
         for _ in range(duration_ms // self.options.round_ms):
-            self._round()
+            self._run_round()
 
-    def _round(self) -> None:
+    def _run_round(self) -> None:
         world = self.world
         due = [repair for at, repair in self._scheduled_repairs if at <= world.now]
         self._scheduled_repairs = [
@@ -164,9 +164,12 @@ class Run:
             repair()
         world.run_round()
         if self.options.is_large and world.now % _PROGRESS_INTERVAL_MS == 0:
-            print(f"{world.now // 1000} s, {world.checks.step_count} steps", file=sys.stderr)
+            print(
+                f"{world.now // 1000} s, {world.checks.non_forget_step_count} steps",
+                file=sys.stderr,
+            )
 
-    def _settle(self) -> bool:
+    def _run_until_settled(self) -> bool:
         """Run until the cluster has its shape. Return False if it legitimately needs an
         operator.
         """
@@ -174,15 +177,15 @@ class Run:
         limit = world.now + _SETTLE_TIMEOUT_MS + _SETTLE_TIMEOUT_MS_PER_NODE * len(world.nodes)
         stuck_rounds = 0
         while world.now < limit:
-            self._round()
+            self._run_round()
             is_done = world.are_all_in_state(PlanState.DONE)
             if is_done and self._has_declared_shape():
-                world.checks.check_result(self._shape)
+                world.checks.check_final_shape(self._target_shape)
                 return True
             stuck_rounds = (stuck_rounds + 1) * world.are_all_in_state(
                 PlanState.BLOCKED, PlanState.NEEDS_NODES
             )
-            if is_done or stuck_rounds * self.options.round_ms > 3 * world.timeout_ms:
+            if is_done or stuck_rounds * self.options.round_ms > 3 * world.node_timeout_ms:
                 if not is_done and any(map(has_lost_majority, world.nodes.values())):
                     return False
                 stuck_rounds = 0
@@ -192,64 +195,66 @@ class Run:
 
     def _has_declared_shape(self) -> bool:
         declaration = self.world.nodes[0].declaration
-        return declaration is not None and declaration.shape == self._shape
+        return declaration is not None and declaration.shape == self._target_shape
 
     def _repair_as_operator(self) -> None:
         """Act as an operator: forget lost nodes, and restore the shape or slots lost with them."""
         world = self.world
         first = world.nodes[0]
         for record in list(first.known_nodes.values()):
-            if record.node_id not in world.by_id and not record.slots:
+            if record.node_id not in world.nodes_by_id and not record.slots:
                 world.log_line(f"** clustrio cluster forget {record.name}")
                 first.forget(record.node_id, world.now + BAN_DURATION_MS)
         if not self._has_declared_shape():
             self._declare_shape()
         elif lost := world.nodes[0].unassigned_slots():
-            if any(not node.data.is_disjoint(lost) for node in world.nodes.values()):
+            if any(not node.slots_with_data.is_disjoint(lost) for node in world.nodes.values()):
                 return
             world.log_line("** clustrio cluster fix")
-            world.checks.may_move_slots = world.checks.may_copy_data = True
-            next((n for n in world.nodes.values() if n.is_primary), world.nodes[0]).take(lost)
+            world.checks.may_move_slots = world.checks.may_full_sync = True
+            next((n for n in world.nodes.values() if n.is_primary), world.nodes[0]).claim_slots(
+                lost
+            )
 
     # ---- faults ----
 
     def _random_duration(self) -> int:
         if "outage" in self.options.faults and self._rng.random() < 0.4:
-            return self.options.replace_ms + self._rng.choice((0, 4_000, 10_000))
+            return self.options.replace_after_ms + self._rng.choice((0, 4_000, 10_000))
         return self._rng.choice((0, 500, 2_000, 5_000, 9_000))
 
     def _random_running_nodes(self, max_count: int) -> list[Node]:
         nodes = [node for node in self.world.nodes.values() if node.is_up]
         return self._rng.sample(nodes, min(len(nodes), self._rng.randint(1, max(1, max_count))))
 
-    def _start(self, node: Node) -> None:
-        if node.node_id in self.world.by_id and not node.is_up:
+    def _start_node(self, node: Node) -> None:
+        if node.node_id in self.world.nodes_by_id and not node.is_up:
             self.world.log_line(f"** {node.name} starts")
-            self.world.start(node, changes_address=self._rng.random() < 0.5)
+            self.world.start_node(node, changes_address=self._rng.random() < 0.5)
 
     def _take_down(self, node: Node, duration_ms: int, *, wipes: bool = False) -> None:
         world = self.world
         world.log_line(f"** {node.name} {'loses its disk' if wipes else 'goes down'}")
-        world.stop(node, is_silent=self._rng.random() < 0.5)
+        world.stop_node(node, is_silent=self._rng.random() < 0.5)
         if wipes:
             world.checks.on_disk_lost(node)
-            node = self._replace(node)
-        self._schedule_repair(duration_ms, partial(self._start, node))
+            node = self._replace_with_empty_node(node)
+        self._schedule_repair(duration_ms, partial(self._start_node, node))
 
-    def _replace(self, node: Node) -> Node:
-        self.world.checks.may_copy_data = True
-        return self.world.create(int(node.name.rpartition("-")[2]))
+    def _replace_with_empty_node(self, node: Node) -> Node:
+        self.world.checks.may_full_sync = True
+        return self.world.create_node(int(node.name.rpartition("-")[2]))
 
-    def _hand_over(self, node: Node, *, is_undisturbed: bool = False) -> None:
+    def _run_sigterm_handover(self, node: Node, *, is_undisturbed: bool = False) -> None:
         self.world.log_line(f"** {node.name} gets SIGTERM")
-        handover = Handover(node, is_undisturbed=is_undisturbed)
+        handover = ShutdownHandover(node, is_undisturbed=is_undisturbed)
         while node.is_stopping:
-            self._round()
+            self._run_round()
             self.world.checks.last_fault_at = self.world.now
             if self.options.is_durable or handover.advance():
                 return
 
-    def _save(self, node: Node, save_ms: int) -> None:
+    def _save_data_and_exit(self, node: Node, save_ms: int) -> None:
         def end() -> None:
             if node.is_up and node.is_saving:
                 self._take_down(node, self._random_duration())
@@ -261,7 +266,7 @@ class Run:
     def _restart(self) -> None:
         for node in self._random_running_nodes(2):
             if self._rng.random() < 0.3:
-                self._hand_over(node)
+                self._run_sigterm_handover(node)
             self._take_down(node, self._random_duration())
 
     def _stop(self) -> None:
@@ -269,35 +274,35 @@ class Run:
         for replica in self._random_running_nodes(4):
             if (primary := replica.maybe_primary()) is not None:
                 self.world.log_line(f"** {replica.name} gets SIGTERM")
-                self._save(replica, self._rng.choice((500, 2_500)))
-                self._hand_over(primary, is_undisturbed=is_undisturbed)
-                self._save(primary, 0)
+                self._save_data_and_exit(replica, self._rng.choice((500, 2_500)))
+                self._run_sigterm_handover(primary, is_undisturbed=is_undisturbed)
+                self._save_data_and_exit(primary, 0)
                 return
 
     def _rolling_restart(self) -> None:
         world = self.world
         while self._scheduled_repairs:
-            self._round()
+            self._run_round()
         if self.options.is_durable or not self._run_until_ready(30_000):
             return
-        world.write()
-        wipes = self._has_had_replicas and self._rng.random() < 0.7
+        world.write_to_served_slots()
+        wipes = self._has_always_had_replicas and self._rng.random() < 0.7
         for node in self._random_running_nodes(4):
-            self._hand_over(node)
+            self._run_sigterm_handover(node)
             world.log_line(f"** {node.name} ends{', and loses its disk' if wipes else ''}")
-            world.stop(node)
+            world.stop_node(node)
             world.checks.last_fault_at = world.now
             self._run_for(self._rng.choice((0, 1_000)))
-            self._start(self._replace(node) if wipes else node)
+            self._start_node(self._replace_with_empty_node(node) if wipes else node)
             if not self._run_until_ready(_SETTLE_TIMEOUT_MS):
                 raise NotConverged("ends", "a rolling update waits for ever")
-            world.checks.check_data("ready")
+            world.checks.check_no_data_lost("ready")
 
     def _run_until_ready(self, limit_ms: int) -> bool:
         for _ in range(limit_ms // self.options.round_ms):
             if all(map(is_ready, self.world.nodes.values())):
                 return True
-            self._round()
+            self._run_round()
         return False
 
     def _wipe(self) -> None:
@@ -309,7 +314,7 @@ class Run:
         for node in [each for each in world.nodes.values() if each.is_up and each.myself.slots][:1]:
             self._take_down(node, 15_000)
             world.checks.last_fault_at = world.now
-            self._run_for(world.timeout_ms + 2_000)
+            self._run_for(world.node_timeout_ms + 2_000)
             for other in list(world.nodes.values()):
                 if other.is_up and not other.myself.slots.is_disjoint(node.myself.slots):
                     self._take_down(other, 0, wipes=True)
@@ -335,8 +340,8 @@ class Run:
 
     def _dns(self) -> None:
         world, share = self.world, self._rng.choice((0, 0.5, 0.8, 1))
-        found = world.true_addresses()
-        world.wrong_addresses = [address for address in found if self._rng.random() < share]
+        found = world.correct_dns_addresses()
+        world.wrong_dns_addresses = [address for address in found if self._rng.random() < share]
         self._schedule_repair(
             self._random_duration() + 5_000, partial(setattr, world, "wrong_addresses", None)
         )
@@ -350,32 +355,36 @@ class Run:
             world.checks.last_fault_at, address = world.now, node.myself.address
         foreign_node = world.add_foreign_node(address)
         self._run_for(11_000)
-        world.stop(foreign_node)
+        world.stop_node(foreign_node)
         world.foreign_node = None
 
     def _declare_shape(self) -> None:
         world = self.world
         for node in self._random_running_nodes(1):
             node.next_tick_at = 0
-            if node.planner.set_shape(self._shape):
-                world.log_line(f"** the shape is {self._shape.shards}x{self._shape.replicas}")
-                world.checks.may_move_slots = world.checks.may_copy_data = True
+            if node.planner.set_shape(self._target_shape):
+                world.log_line(
+                    f"** the shape is {self._target_shape.shards}x{self._target_shape.replicas}"
+                )
+                world.checks.may_move_slots = world.checks.may_full_sync = True
                 world.checks.manual_move_at, world.checks.last_fault_at = None, world.now
 
     def _shape_change(self) -> None:
         world = self.world
-        self._shape = draw_shape(self._rng)
-        self._has_had_replicas &= self._shape.replicas > 0
+        self._target_shape = random_shape(self._rng)
+        self._has_always_had_replicas &= self._target_shape.replicas > 0
         self._declare_shape()
-        for number in range(len(world.nodes), self._shape.size):
-            start = partial(self._start, world.create(number))
+        for number in range(len(world.nodes), self._target_shape.node_count):
+            start = partial(self._start_node, world.create_node(number))
             self._schedule_repair(self._rng.choice((0, 0, 3_000, 12_000)), start)
-        if not self._scheduled_repairs and self._rng.random() < 0.5 and self._settle():
+        if not self._scheduled_repairs and self._rng.random() < 0.5 and self._run_until_settled():
             # The initial cluster size is on the command line, so keep at least that many nodes.
-            for number in range(max(self._shape.size, self.options.shape.size), len(world.nodes)):
+            for number in range(
+                max(self._target_shape.node_count, self.options.shape.node_count), len(world.nodes)
+            ):
                 world.log_line(f"** cache-{number} is removed")
-                world.remove(number)
-            world.checks.may_copy_data = True
+                world.remove_node(number)
+            world.checks.may_full_sync = True
 
     def _manual_move(self) -> None:
         world = self.world
@@ -389,12 +398,14 @@ class Run:
             slots = SlotSet.of(list(source.myself.slots)[::2])
             source.planner.on_manual_change(world.now)
             source.next_tick_at, self._had_manual_move = 0, True
-            source.run(Step(StepKind.MOVE, source.node_id, (target.node_id,), slots))
+            source.run_step_commands(
+                Step(StepKind.MOVE_SLOTS, source.node_id, (target.node_id,), slots)
+            )
             world.checks.manual_move_at, world.checks.may_have_forgotten_manual_move = (
                 world.now,
                 False,
             )
-            world.checks.may_move_slots = world.checks.may_copy_data = True
+            world.checks.may_move_slots = world.checks.may_full_sync = True
 
     def _mixed_versions(self) -> None:
         world = self.world
@@ -405,13 +416,13 @@ class Run:
         ):
             return
         for node in [each for each in world.nodes.values() if not each.is_primary][:1]:
-            world.other_version_ids = set(world.by_id)
+            world.other_version_ids = set(world.nodes_by_id)
             self._take_down(node, 0, wipes=True)
             world.checks.last_fault_at = world.now
-            self._round()
+            self._run_round()
             limit = world.now + 60_000
             while next(each for each in world.nodes.values() if each.name == node.name).is_primary:
                 if world.now > limit:
                     raise NotConverged("ends", "a rolling upgrade waits for ever")
-                self._round()
+                self._run_round()
             world.other_version_ids = set()

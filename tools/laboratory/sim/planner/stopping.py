@@ -21,7 +21,7 @@ def is_ready(node: Node) -> bool:
     """Return whether `GET /ready` would succeed."""
     if not node.is_up or node.is_saving:
         return False
-    link_state, local = None, node.local()
+    link_state, local = None, node.local_status()
     if not node.is_primary:
         link_state = LinkState.CONNECTED if node.is_in_sync else LinkState.SYNC
         link_state = link_state if node.maybe_primary() else LinkState.CONNECT
@@ -32,7 +32,7 @@ def is_ready(node: Node) -> bool:
         local.is_loading,
         link_state,
         is_idle_spare=node.node_id in node.planner.plan.spare_ids,
-        is_replica_missing=node.planner.plan.is_missing_replica,
+        is_shard_missing_replica=node.planner.plan.is_missing_replica,
         is_degraded=node.planner.plan.is_degraded,
         has_slots=node.myself.primary_id in owner_ids,
         may_have_been_replaced=node.is_primary and 2 * reachable_count <= len(owner_ids),
@@ -45,7 +45,7 @@ class _Replica(NamedTuple):
     acked_offset: int
 
 
-class Handover:
+class ShutdownHandover:
     """The handover after SIGTERM. A primary with slots pauses writes and asks its replicas."""
 
     def __init__(self, node: Node, *, is_undisturbed: bool) -> None:
@@ -54,7 +54,7 @@ class Handover:
         self._successor: Node | None = None
         node.is_stopping = bool(self._replicas())
         #: Whether conditions are good enough that a long write pause is a violation.
-        self._must_be_fast = is_undisturbed and any(
+        self._forbids_long_write_pause = is_undisturbed and any(
             is_ready(each.node) for each in self._replicas()
         )
 
@@ -71,7 +71,7 @@ class Handover:
         paused_ms = node.world.now - self._started_at
         if not (node.is_up and node.myself.slots and replicas) or paused_ms >= _SHUTDOWN_TIMEOUT_MS:
             return True
-        if self._must_be_fast and paused_ms > _MAX_WRITE_PAUSE_MS:
+        if self._forbids_long_write_pause and paused_ms > _MAX_WRITE_PAUSE_MS:
             raise Violation("ready", f"{node.name} keeps writes paused beside a ready replica")
         if self._successor not in [each.node for each in replicas]:
             found = readiness.eligible_successors(replicas, _ACKED_GETACK)

@@ -9,7 +9,7 @@ from attrs import evolve, frozen
 from .....gossip.heartbeat import TICK_MS
 from .....slots.planner.shape import Shape
 
-FAULTS: Final = {
+FAULT_DESCRIPTIONS: Final = {
     "restart": "a node crashes or stops, then restarts with its data, often at a new address",
     "stop": "a primary gets SIGTERM while one of its replicas is stopping",
     "rolling-restart": "a rolling restart; nodes may lose their disks if there are replicas",
@@ -41,48 +41,48 @@ class Options:
     fault_count: int
     has_aof: bool
     is_durable: bool
-    copy_ms: int
+    full_sync_ms: int
     #: The percentage of ticks in which a node falls behind on its messages.
-    late_percent: int
+    late_tick_percent: int
     #: Whether DNS also lists the addresses of nodes that are down.
-    lists_all: bool
+    dns_lists_down_nodes: bool
     #: If this is less than the number of nodes, discovery behaves as in a large cluster.
     probes_per_second: int
     #: The message delay for about half of the nodes.
-    lag_ms: int
+    message_delay_ms: int
     #: The possible intervals between two faults.
-    pauses_ms: tuple[int, ...] = (0, 500, 1_500, 4_000, 10_000)
+    fault_intervals_ms: tuple[int, ...] = (0, 500, 1_500, 4_000, 10_000)
     #: A real server ticks more often and has more slots. These values make runs faster.
     round_ms: int = 500
     slot_count: int = 120
     slots_per_step: int = 16
-    replace_ms: int = 18_000
+    replace_after_ms: int = 18_000
     is_large: bool = False
     bug: str | None = None
 
 
-def draw_shape(rng: random.Random) -> Shape:
+def random_shape(rng: random.Random) -> Shape:
     return Shape(rng.choice((1, 2, 3, 3, 3, 3, 4, 4, 5)), rng.choice((0, 1, 1, 1, 1, 2)))
 
 
-def draw_options(seed: int, node_count: int | None, overrides: Mapping[str, Any]) -> Options:
+def options_from_seed(seed: int, node_count: int | None, overrides: Mapping[str, Any]) -> Options:
     """Return the options for a seed, with the values in `overrides` overriding them."""
     rng = random.Random(f"options {seed}")
     is_durable = rng.random() < 0.25
     options = Options(
         seed,
-        draw_shape(rng),
+        random_shape(rng),
         spare_count=rng.choice((0, 0, 0, 1, 2)),
         zone_count=rng.choice((0, 2, 3, 3, 3)),
-        faults=tuple(kind for kind in FAULTS if rng.random() < 0.5),
+        faults=tuple(kind for kind in FAULT_DESCRIPTIONS if rng.random() < 0.5),
         fault_count=rng.randint(1, 5),
         has_aof=is_durable or rng.random() < 0.3,
         is_durable=is_durable,
-        copy_ms=rng.choice((0, 500, 500, 2_000)),
-        late_percent=rng.choice((0, 5, 20)),
-        lists_all=rng.random() < 0.6,
+        full_sync_ms=rng.choice((0, 500, 500, 2_000)),
+        late_tick_percent=rng.choice((0, 5, 20)),
+        dns_lists_down_nodes=rng.random() < 0.6,
         probes_per_second=rng.choice((4, 16, 16, 16)),
-        lag_ms=rng.choice((0, 0, 500)),
+        message_delay_ms=rng.choice((0, 0, 500)),
     )
     if node_count is not None:
         options = evolve(options, shape=Shape(node_count // 3, 2), spare_count=node_count % 3)
@@ -90,11 +90,11 @@ def draw_options(seed: int, node_count: int | None, overrides: Mapping[str, Any]
         options = evolve(
             options,
             probes_per_second=16,
-            lag_ms=0,
+            message_delay_ms=0,
             round_ms=TICK_MS,
             slot_count=16_384,
             slots_per_step=256,
-            replace_ms=300_000,
+            replace_after_ms=300_000,
             zone_count=3,
             is_durable=False,
             is_large=True,

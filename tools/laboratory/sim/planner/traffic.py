@@ -14,7 +14,7 @@ from .....gossip import limits, packets
 from .....gossip.heartbeat import RANDOM_PING_TICKS, TICK_MS
 from .....gossip.planner.messages import Identity, Message, Probe
 from .....gossip.planner.wire import encode
-from .....gossip.signing import PROOF_BYTES
+from .....gossip.signing import INITIAL_PROOF_BYTES
 
 PING_INTERVAL_MS: Final = RANDOM_PING_TICKS * TICK_MS
 
@@ -23,7 +23,7 @@ PING_INTERVAL_MS: Final = RANDOM_PING_TICKS * TICK_MS
 class Traffic:
     """The bytes sent by all nodes since a given time."""
 
-    since: int = 0
+    since_ms: int = 0
     planning_bytes: int = 0
     heartbeat_bytes: int = 0
 
@@ -31,24 +31,24 @@ class Traffic:
         is_light = not isinstance(message, Probe | Identity)
         header_bytes = limits.LIGHT_HEADER_BYTES if is_light else limits.HEADER_BYTES
         body_bytes = limits.MODULE_PREFIX_BYTES + len(encode(message))
-        self.planning_bytes += count * (PROOF_BYTES + header_bytes + body_bytes)
+        self.planning_bytes += count * (INITIAL_PROOF_BYTES + header_bytes + body_bytes)
 
     def add_heartbeats(self, member_count: int, count: int) -> None:
         entry_count = max(
             packets.MIN_GOSSIP_ENTRIES, member_count // packets.MEMBERS_PER_GOSSIP_ENTRY
         )
         body_bytes = min(entry_count, member_count) * limits.GOSSIP_ENTRY_BYTES
-        self.heartbeat_bytes += count * (PROOF_BYTES + limits.HEADER_BYTES + body_bytes)
+        self.heartbeat_bytes += count * (INITIAL_PROOF_BYTES + limits.HEADER_BYTES + body_bytes)
 
     @property
-    def share(self) -> float:
+    def planner_to_heartbeat_ratio(self) -> float:
         """The ratio of planner traffic to heartbeat traffic."""
         return self.planning_bytes / self.heartbeat_bytes
 
-    def text(self, now: int, node_count: int) -> str:
+    def format_rates(self, now: int, node_count: int) -> str:
         """Format the average rates per node."""
         planning, heartbeats = (
-            1000 * each // (now - self.since) // node_count
+            1000 * each // (now - self.since_ms) // node_count
             for each in (self.planning_bytes, self.heartbeat_bytes)
         )
-        return f"{planning:>9,} {heartbeats:>11,} {self.share:>7.1%}"
+        return f"{planning:>9,} {heartbeats:>11,} {self.planner_to_heartbeat_ratio:>7.1%}"

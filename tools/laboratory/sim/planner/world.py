@@ -12,55 +12,55 @@ from .....slots.planner.rules import PlannerInput, next_step
 from .....slots.planner.shape import Location, Plan, PlanState, StepKind
 from .....slots.slotset import SlotSet
 from .bus import BusNode, Link
-from .checks import Checks
+from .checks import PlannerInvariantChecks
 from .durable import DurableNode
 from .node import Node
 from .swarm import Options
 from .traffic import PING_INTERVAL_MS, Traffic
 
-_FOREIGN_DECLARATION: Final = Declaration(1, "stranger", "another cluster", None)
+_OTHER_CLUSTER_DECLARATION: Final = Declaration(1, "stranger", "another cluster", None)
 
 
 class World:
     """In each round, the nodes process their messages and tick in random order."""
 
-    timeout_ms = 3_000
+    node_timeout_ms = 3_000
 
     def __init__(self, options: Options) -> None:
         self.options = options
         self.rng = random.Random(options.seed)
-        self.now = self.epoch = self.link_count = self.message_count = 0
+        self.now = self.highest_epoch = self.link_count = self.message_count = 0
         self.traffic = Traffic()
         self.all_slots = SlotSet.of_ranges([(0, options.slot_count - 1)])
         #: All nodes that have a disk, even if they're down, keyed by the number in their name.
         self.nodes: dict[int, Node] = {}
-        self.by_id: dict[str, Node] = {}
-        self.at: dict[Address, Node] = {}
+        self.nodes_by_id: dict[str, Node] = {}
+        self.nodes_by_address: dict[Address, Node] = {}
         self.links: dict[int, Link] = {}
-        self.probes: list[tuple[Node, Planner, Address, Probe]] = []
+        self.probes_in_flight: list[tuple[Node, Planner, Address, Probe]] = []
         #: If set, DNS returns these addresses instead of the correct ones.
-        self.wrong_addresses: list[Address] | None = None
+        self.wrong_dns_addresses: list[Address] | None = None
         #: A node of another cluster that appears in DNS.
         self.foreign_node: Node | None = None
         #: Nodes that simulate a different planner version by never planning a FOLLOW step.
         self.other_version_ids: set[str] = set()
         self.forgotten_ids: set[str] = set()
-        self.lines: list[str] = []
-        self.checks: Checks = Checks(self)
+        self.log_lines: list[str] = []
+        self.checks: PlannerInvariantChecks = PlannerInvariantChecks(self)
         self._locations: list[Location] = []
         self._address_count = 0
         self._plan_cache: deque[tuple[PlannerInput, Plan]] = deque(maxlen=16)
 
     def log_line(self, text: str) -> None:
-        self.lines.append(f"{self.now:>8} {text}")
+        self.log_lines.append(f"{self.now:>8} {text}")
 
-    def on_link(self, opener: BusNode, acceptor: BusNode) -> None:
+    def on_link_opened(self, opener: BusNode, acceptor: BusNode) -> None:
         self.checks.on_link(opener, acceptor)
 
-    def is_on_time(self) -> bool:
-        return 100 * self.rng.random() >= self.options.late_percent
+    def draw_tick_is_on_time(self) -> bool:
+        return 100 * self.rng.random() >= self.options.late_tick_percent
 
-    def count(self, message: Message, receiver_count: int) -> None:
+    def count_message(self, message: Message, receiver_count: int) -> None:
         self.message_count += receiver_count
         if self.options.is_large:
             self.traffic.add_message(message, receiver_count)
@@ -81,7 +81,7 @@ class World:
         def decide(view: PlannerInput) -> Plan:
             plan = self._cached_plan(view)
             is_other_version = node.node_id in self.other_version_ids and plan.step is not None
-            if is_other_version and plan.step is not None and plan.step.verb is StepKind.FOLLOW:
+            if is_other_version and plan.step is not None and plan.step.kind is StepKind.REPLICATE:
                 return Plan(PlanState.WAITING, "this version would do something else")
             return plan
 
@@ -89,41 +89,41 @@ class World:
 
     # ---- nodes ----
 
-    def create(self, number: int) -> Node:
+    def create_node(self, number: int) -> Node:
         """Create a node with an empty disk, replacing any existing node with that number."""
         while len(self._locations) <= number:
             # As on Kubernetes, nodes are spread evenly across the zones, in random order.
             zones = self.rng.sample("abc"[: self.options.zone_count], self.options.zone_count)
             self._locations += [Location(z, f"{z}{self.rng.randrange(2)}") for z in zones or [""]]
-        self.remove(number)
+        self.remove_node(number)
         node_id = f"{self.rng.getrandbits(160):040x}"
         kind = DurableNode if self.options.is_durable else Node
         node = kind(self, node_id, f"cache-{number}", self._locations[number])
-        self.nodes[number] = self.by_id[node_id] = node
+        self.nodes[number] = self.nodes_by_id[node_id] = node
         return node
 
-    def remove(self, number: int) -> None:
+    def remove_node(self, number: int) -> None:
         if (node := self.nodes.pop(number, None)) is not None:
-            self.stop(node)
-            del self.by_id[node.node_id]
-            self.at.pop(node.myself.address, None)
+            self.stop_node(node)
+            del self.nodes_by_id[node.node_id]
+            self.nodes_by_address.pop(node.myself.address, None)
 
-    def start(self, node: Node, *, changes_address: bool = False) -> None:
+    def start_node(self, node: Node, *, changes_address: bool = False) -> None:
         address = node.myself.address
         if changes_address or not address.host:
-            self.at.pop(address, None)
+            self.nodes_by_address.pop(address, None)
             self._address_count += 1
             address = Address(f"10.0.0.{self._address_count}", 16_379)
-        self.at[address] = node
+        self.nodes_by_address[address] = node
         node.start(address)
-        node.lag_ms = self.rng.choice((0, self.options.lag_ms))
+        node.message_delay_ms = self.rng.choice((0, self.options.message_delay_ms))
 
-    def stop(self, node: Node, *, is_silent: bool = False) -> None:
+    def stop_node(self, node: Node, *, is_silent: bool = False) -> None:
         node.is_up = False
-        for link in list(node.outbound.values()):
-            node.cut(link, 0)
-        for link in list(node.inbound.values()):
-            link.opener.cut(link, self.timeout_ms // 2 if is_silent else 0)
+        for link in list(node.outbound_links.values()):
+            node.cut_link(link, 0)
+        for link in list(node.inbound_links.values()):
+            link.opener.cut_link(link, self.node_timeout_ms // 2 if is_silent else 0)
 
     def set_partition(self, cut_off: list[Node]) -> None:
         """Start a partition, or end it if `cut_off` is empty."""
@@ -131,25 +131,27 @@ class World:
             node.partition_side = int(node in cut_off)
         for link in list(self.links.values()):
             if link.opener.partition_side != link.acceptor.partition_side:
-                link.opener.cut(link, self.timeout_ms // 2)
+                link.opener.cut_link(link, self.node_timeout_ms // 2)
 
     def add_foreign_node(self, address: Address) -> Node:
         """Start a node of another cluster at `address`, or at a new address if that's empty."""
         node = self.foreign_node = Node(self, "s" * 40, "other-0", Location())
         node.myself.address = address
-        node.declaration = _FOREIGN_DECLARATION
-        self.by_id[node.node_id] = node
-        self.start(node)
+        node.declaration = _OTHER_CLUSTER_DECLARATION
+        self.nodes_by_id[node.node_id] = node
+        self.start_node(node)
         return node
 
-    def true_addresses(self) -> list[Address]:
-        nodes = [node for node in self.nodes.values() if node.is_up or self.options.lists_all]
+    def correct_dns_addresses(self) -> list[Address]:
+        nodes = [
+            node for node in self.nodes.values() if node.is_up or self.options.dns_lists_down_nodes
+        ]
         return [node.myself.address for node in nodes if node.myself.address.host]
 
-    def resolve(self) -> list[Address]:
-        if self.wrong_addresses is not None:
-            return self.wrong_addresses
-        found = self.true_addresses()
+    def resolve_dns_name(self) -> list[Address]:
+        if self.wrong_dns_addresses is not None:
+            return self.wrong_dns_addresses
+        found = self.correct_dns_addresses()
         # An unconfigured node can't recognize the wrong cluster without a shared secret.
         is_safe = all(node.declaration is not None for node in self.nodes.values())
         return (
@@ -165,37 +167,37 @@ class World:
         is_counted = self.options.is_large and self.now % PING_INTERVAL_MS == 0
         for node in nodes:
             node.tick()
-            if self.probes:
+            if self.probes_in_flight:
                 self._answer_probes()
-            if is_counted and node.outbound:
+            if is_counted and node.outbound_links:
                 self.count_heartbeats(node, 2)
         self.checks.on_round()
 
     def _answer_probes(self) -> None:
-        probes, self.probes = self.probes, []
+        probes, self.probes_in_flight = self.probes_in_flight, []
         for entry in probes:
             node, planner, address, probe = entry
-            other = self.at.get(address)
+            other = self.nodes_by_address.get(address)
             if other is None or node.planner is not planner or not node.can_reach(other):
                 continue
-            if other.is_saving or not self.is_on_time():
-                self.probes.append(entry)
+            if other.is_saving or not self.draw_tick_is_on_time():
+                self.probes_in_flight.append(entry)
                 continue
-            self.count(probe, 1)
+            self.count_message(probe, 1)
             node.next_tick_at = other.next_tick_at = 0
             identity = other.planner.on_probe(node.node_id, node.myself.address, probe, self.now)
             if identity is not None:
-                self.count(identity, 1)
-                planner.search.on_identity(other.node_id, address, identity, self.now)
+                self.count_message(identity, 1)
+                planner.discovery.on_probe_reply(other.node_id, address, identity, self.now)
 
-    def write(self) -> None:
+    def write_to_served_slots(self) -> None:
         """Simulate clients writing keys to all slots that are being served."""
         for node in self.nodes.values():
             if node.is_up and node.myself.slots and node.myself.slots == self.slots_of(node):
-                node.data |= node.myself.slots
+                node.slots_with_data |= node.myself.slots
         for node in self.nodes.values():
             if node.is_in_sync and not node.is_saving and (primary := node.maybe_primary()):
-                node.data = primary.data
+                node.slots_with_data = primary.slots_with_data
         self.checks.on_write()
 
     def slots_of(self, node: Node) -> SlotSet:
@@ -216,6 +218,7 @@ class World:
         if any(node.is_saving for node in nodes):
             return False
         is_linked = all(
-            len(node.outbound.keys() - node.link_lost_at.keys()) == len(nodes) - 1 for node in nodes
+            len(node.outbound_links.keys() - node.link_lost_at.keys()) == len(nodes) - 1
+            for node in nodes
         )
         return is_linked and len({node.declaration for node in nodes}) == 1

@@ -4,7 +4,7 @@ from itertools import count
 from typing import Final
 
 from ......node.protocol_events import PlanStepStarted, ProtocolEvent
-from ..clients import Operation
+from ..clients import SimCoroutine
 from ..cluster import Cluster, Node
 from ..swarm import ClusterKind, Settings
 from . import stored_writes
@@ -18,24 +18,26 @@ from .report import ViolationReporter
 _INSPECTIONS_PER_AOF_CHECK: Final = 5
 
 
-class Checks:
+class InvariantChecks:
     """The invariants of one run. They observe the nodes without affecting them."""
 
     def __init__(self, cluster: Cluster, settings: Settings) -> None:
         self._cluster, self._settings = cluster, settings
-        self.report = report = ViolationReporter(cluster)
+        self.violation_reporter = report = ViolationReporter(cluster)
         self.ledger = ledger = WriteLedger(cluster, settings, report)
         self._consensus = ConsensusChecks(cluster, settings, ledger, report)
         self._elections = ElectionChecks(report)
         self._replication = ReplicationChecks(report)
         #: None in a durable cluster, which may lose nothing, and until the cluster has formed.
-        self.owners: SlotOwnerChecks | None = None
-        cluster.observers.append(self._on_event)
+        self.slot_owner_checks: SlotOwnerChecks | None = None
+        cluster.event_observers.append(self._on_event)
 
     def start(self) -> None:
         """Start following the tracked slots, once the cluster has formed."""
         if self._settings.kind is not ClusterKind.DURABLE:
-            self.owners = SlotOwnerChecks(self._cluster, self._settings, self.ledger, self.report)
+            self.slot_owner_checks = SlotOwnerChecks(
+                self._cluster, self._settings, self.ledger, self.violation_reporter
+            )
         self._cluster.spawn(self._inspect_periodically())
 
     def _on_event(self, node: Node, event: ProtocolEvent) -> None:
@@ -45,52 +47,54 @@ class Checks:
             self._check_last_replica_stays(node)
         if self._settings.kind is ClusterKind.DURABLE:
             self._consensus.on_event(node, event)
-        elif self.owners is not None:
+        elif self.slot_owner_checks is not None:
             self._elections.on_event(node, event)
-            self.owners.on_event(node, event)
+            self.slot_owner_checks.on_event(node, event)
 
     def _check_last_replica_stays(self, node: Node) -> None:
         """Check that the planner doesn't reduce a shard to a single copy of its data."""
         primary = node.primary
-        if primary is None or not (primary.is_serving and primary.gossip.myself.slot_mask):
+        if primary is None or not (primary.is_serving and primary.gossip_state.myself.slot_mask):
             return
         has_replicated_data = (
             node.machine.replication.is_link_up and primary.machine.keyspace.key_count()
         )
-        known = primary.gossip.replicas_of(primary.gossip.myself)
+        known = primary.gossip_state.replicas_of(primary.gossip_state.myself)
         has_sibling = any(each.node_id != node.node_id for each in known)
         if has_replicated_data and node.shape[1] and not has_sibling:
-            self.report.fail("last replica", f"{node} leaves {primary} without a replica")
+            self.violation_reporter.fail(
+                "last replica", f"{node} leaves {primary} without a replica"
+            )
 
     def on_step(self, node: Node) -> None:
         """Check a node that has run until it would block."""
-        if self.owners is not None:
-            self.owners.on_step(node)
+        if self.slot_owner_checks is not None:
+            self.slot_owner_checks.on_step(node)
         self._replication.on_step(node)
 
     def on_exit(self, node: Node) -> None:
         """Record the end of a node's process."""
         self._consensus.on_exit(node)
-        if self.owners is not None:
-            self.owners.on_exit(node)
+        if self.slot_owner_checks is not None:
+            self.slot_owner_checks.on_exit(node)
 
-    def _inspect_periodically(self) -> Operation[None]:
+    def _inspect_periodically(self) -> SimCoroutine[None]:
         for number in count():
-            self.inspect()
+            self.check_all_nodes()
             for node in self._cluster.nodes if number % _INSPECTIONS_PER_AOF_CHECK == 0 else ():
                 if node.is_up and node.is_loaded:
                     self.ledger.check_aof(node)
-            yield 0.2 * self._settings.timeout_s**0.5
+            yield 0.2 * self._settings.node_timeout_s**0.5
 
-    def inspect(self) -> None:
+    def check_all_nodes(self) -> None:
         """Compare the memory of all nodes with the ledger."""
         for node in self._cluster.nodes:
             if node.is_up and node.is_loaded:
-                self.ledger.inspect(node)
-        if self.owners is None:
-            self._consensus.inspect()
+                self.ledger.check_writes_in_memory(node)
+        if self.slot_owner_checks is None:
+            self._consensus.check_primary_leases()
         else:
-            self.owners.inspect()
+            self.slot_owner_checks.check_owners_and_rivals()
 
     # --- replies, at the moment a node sends them -------------------------------------------------
 
@@ -98,9 +102,9 @@ class Checks:
         self, node: Node, key: str, sent_s: float, *, is_write: bool
     ) -> LossCause | None:
         """Return why a reply may be stale or its write lost, or None if the reply counts."""
-        if self.owners is None:
+        if self.slot_owner_checks is None:
             return None
-        return self.owners.reply_loss_cause(
+        return self.slot_owner_checks.reply_loss_cause(
             node, stored_writes.tag_of(key), sent_s, is_write=is_write
         )
 
@@ -109,18 +113,21 @@ class Checks:
         settings, cause = self._settings, self.reply_loss_cause(node, key, sent_s, is_write=True)
         self.ledger.add(token, key, node, cause)
         if settings.kind is ClusterKind.DURABLE:
-            self._consensus.check_reply(node, token)
+            self._consensus.check_acked_write_on_disk(node, token)
             return True
         is_synced = settings.syncs_every_write
         is_promised = is_synced or (settings.has_aof and not self.ledger.has_disk_fault(node))
         if is_promised and not stored_writes.is_in_aof(node.disk, token, is_synced=is_synced):
             text = f"{node} acknowledged {token.decode()} before it was in the AOF"
-            self.report.fail("reply on disk", text)
+            self.violation_reporter.fail("reply on disk", text)
         return cause is None
 
     def required_writes(self, key: str, sent_s: float) -> set[bytes]:
         """Return the writes to a key that a request sent at some time must see."""
-        writes, required = self.ledger.writes, self.ledger.required[stored_writes.tag_of(key)]
+        writes, required = (
+            self.ledger.writes,
+            self.ledger.required_tokens_by_tag[stored_writes.tag_of(key)],
+        )
         return {
             each
             for each in required
@@ -134,5 +141,5 @@ class Checks:
         if missing := self.required_writes(key, sent_s).difference(
             stored_writes.find_tokens(value)
         ):
-            text = f"{node} returned {key} without {self.ledger.describe(missing)}"
-            self.report.fail("stale read", text)
+            text = f"{node} returned {key} without {self.ledger.describe_oldest_write(missing)}"
+            self.violation_reporter.fail("stale read", text)

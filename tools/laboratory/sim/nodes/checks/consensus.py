@@ -32,13 +32,13 @@ class ConsensusChecks:
         self._cluster, self._settings = cluster, settings
         self._ledger, self._fail = ledger, report.fail
         # The keys of these tables start with the ID of the shard.
-        self._primaries: dict[tuple[str, int], str] = {}
+        self._primary_by_term: dict[tuple[str, int], str] = {}
         self._votes: dict[tuple[str, str, int], str] = {}
         self._last_vote_terms: dict[tuple[str, str], int] = {}
-        self._acknowledged: dict[tuple[str, str], LogPosition] = {}
+        self._acknowledged_positions: dict[tuple[str, str], LogPosition] = {}
         self._promised_at: dict[tuple[str, str], float] = {}
         self._vote_request_positions: dict[tuple[str, str, int], LogPosition] = {}
-        self._committed: dict[str, dict[int, LogPosition]] = {}
+        self._commit_position_by_term: dict[str, dict[int, LogPosition]] = {}
         self._last_power_loss_at = -1e9
 
     def on_event(self, node: Node, event: ProtocolEvent) -> None:
@@ -56,38 +56,39 @@ class ConsensusChecks:
         if not node.is_powered_on and not self._settings.syncs_every_write:
             self._last_power_loss_at = self._cluster.now
 
-    def inspect(self) -> None:
+    def check_primary_leases(self) -> None:
         """Check the leases of all primaries, and audit those that may serve reads."""
         for node, state in self._members():
             if state.primary_state is None:
                 continue
-            usable_s = _USABLE_PROMISE_FRACTION * self._settings.timeout_s + _ROUNDING_S
+            usable_s = _USABLE_PROMISE_FRACTION * self._settings.node_timeout_s + _ROUNDING_S
             for follower_id, progress in state.primary_state.followers.items():
                 promised_at = self._promised_at.get((state.shard_id, follower_id))
                 if (
                     promised_at
-                    and _to_simulation_time(node, progress.bound_until) > promised_at + usable_s
+                    and _to_simulation_time(node, progress.promise_expires_at)
+                    > promised_at + usable_s
                 ):
                     self._fail("lease within promise", f"{node} relies on a promise for too long")
-            with node.inspecting():
-                now_ms, has_lease = node.shard.now(), node.shard.has_lease()
+            with node.in_process_context():
+                now_ms, has_lease = node.shard.now_ms(), node.shard.has_lease()
             if (
                 has_lease
                 and now_ms > state.primary_state.lease_expires_at
                 and not may_commit_alone(state)
             ):
                 self._fail("lease within promise", f"{node} uses a lease that has expired")
-            may_serve = has_lease and state.primary_state.committed
+            may_serve = has_lease and state.primary_state.commit_offset
             for tag in TRACKED_TAGS if may_serve else ():
                 if node.shard.served_slots >> TRACKED_SLOTS[tag] & 1:
                     self._ledger.check_required_writes(node, tag)
 
-    def check_reply(self, node: Node, token: bytes) -> None:
+    def check_acked_write_on_disk(self, node: Node, token: bytes) -> None:
         """Check that an acknowledged write is in the files that were promised."""
-        if self._cluster.now < self._last_power_loss_at + 4 * self._settings.timeout_s:
+        if self._cluster.now < self._last_power_loss_at + 4 * self._settings.node_timeout_s:
             return
-        is_synced, disks = self._settings.syncs_every_write, self._ledger.disks
-        for config in (entry.config for entry in _member_state(node).history[-2:]):
+        is_synced, disks = self._settings.syncs_every_write, self._ledger.disk_by_node_id
+        for config in (entry.config for entry in _member_state(node).config_history[-2:]):
             members = (disks[member_id] for member_id in config.members)
             count = sum(
                 stored_writes.is_in_aof(disk, token, is_synced=is_synced) for disk in members
@@ -109,9 +110,9 @@ class ConsensusChecks:
 
     def _on_election(self, node: Node, state: MemberState, term: int) -> None:
         shard_id, config = state.shard_id, state.config
-        if self._primaries.setdefault((shard_id, term), state.node_id) != state.node_id:
+        if self._primary_by_term.setdefault((shard_id, term), state.node_id) != state.node_id:
             self._fail("one winner per term", f"{node} is the second primary of term {term}")
-        for entry in self._committed.get(shard_id, {}).values():
+        for entry in self._commit_position_by_term.get(shard_id, {}).values():
             if entry.term < term and not _has_entry(state, entry):
                 self._fail("complete leader", f"{node} won term {term} without the entry {entry}")
         if config is not None:
@@ -127,12 +128,12 @@ class ConsensusChecks:
                 if term < self._last_vote_terms.get(sender, 0):
                     text = f"{node} acknowledged a write of term {term} after a later vote"
                     self._fail("no acknowledgment after a vote", text)
-                last = self._acknowledged.get(sender, _ZERO_POSITION)
+                last = self._acknowledged_positions.get(sender, _ZERO_POSITION)
                 # A replica that is catching up acknowledges entries of earlier terms.
-                entry = LogPosition(_term_at(_member_state(node), offset) or term, offset)
-                self._acknowledged[sender] = max(last, entry)
+                entry = LogPosition(_term_at_offset(_member_state(node), offset) or term, offset)
+                self._acknowledged_positions[sender] = max(last, entry)
             case messages.HeartbeatReply():
-                self._promised_at[sender] = node.process.time
+                self._promised_at[sender] = node.process.local_time_s
             case messages.VoteRequest(term, position) if term:
                 self._vote_request_positions[*sender, term] = position
                 self._on_vote(node, sent.shard_id, node.node_id, term)
@@ -146,34 +147,40 @@ class ConsensusChecks:
         text = f"{node} voted for {self._cluster.node_with_id(candidate_id)} in term {term}"
         if self._votes.setdefault((shard_id, voter_id, term), candidate_id) != candidate_id:
             self._fail("one vote per term", text)
-        is_member = shard_id == node.shard.shard_id and node.shard.promised == term
+        is_member = shard_id == node.shard.shard_id and node.shard.promised_term == term
         name = "durable-member" if is_member else f"durable-witness/{shard_id}"
         if int(synced_nodes_conf_variable(node.disk, f"{name}/promised")) < term:
             self._fail("vote on disk", f"{text} before saving that")
         if not is_member:
             return
         self._last_vote_terms[shard_id, voter_id] = term
-        acknowledged = self._acknowledged.get((shard_id, voter_id), _ZERO_POSITION)
-        committed = self._committed.get(shard_id, {}).get(acknowledged.term, _ZERO_POSITION)
+        acknowledged = self._acknowledged_positions.get((shard_id, voter_id), _ZERO_POSITION)
+        committed = self._commit_position_by_term.get(shard_id, {}).get(
+            acknowledged.term, _ZERO_POSITION
+        )
         position = self._vote_request_positions[shard_id, candidate_id, term]
         if position < min(acknowledged, committed):
             self._fail("no vote for an older log", f"{text}, whose log ends at {position}")
-        if _member_state(node).position < min(acknowledged, committed):
+        if _member_state(node).log_position < min(acknowledged, committed):
             self._fail("no vote with an incomplete log", f"{text}, but has lost committed entries")
-        newest = max((term for each, term in self._primaries if each == shard_id), default=0)
+        newest = max((term for each, term in self._primary_by_term if each == shard_id), default=0)
         for other, state in self._members(shard_id):
             followers = state.primary_state.followers if state.primary_state else {}
             is_relying = voter_id in followers and state.term >= newest
             ends_at = (
-                _to_simulation_time(other, followers[voter_id].bound_until) if is_relying else 0
+                _to_simulation_time(other, followers[voter_id].promise_expires_at)
+                if is_relying
+                else 0
             )
-            if state.node_id != candidate_id and ends_at > node.process.time:
+            if state.node_id != candidate_id and ends_at > node.process.local_time_s:
                 self._fail("no vote during a promise", f"{text}, but {other} relies on its promise")
 
     def _check_witness(self, witness: Node, shard_id: str) -> None:
         """Check that each member for which a witness would vote has all committed entries."""
         ahead = synced_nodes_conf_variable(witness.disk, f"durable-witness/{shard_id}/ahead")
-        entry = max(self._committed.get(shard_id, {}).values(), default=_ZERO_POSITION)
+        entry = max(
+            self._commit_position_by_term.get(shard_id, {}).values(), default=_ZERO_POSITION
+        )
         members = [*self._members(shard_id)]
         configs = [state.config for _, state in members if state.config is not None]
         latest = max(configs, key=lambda config: config.version, default=None)
@@ -182,27 +189,35 @@ class ConsensusChecks:
         for node, state in members:
             is_eligible = ahead in ("-", state.node_id) and state.node_id in latest.members
             is_appointed = state.config is not None and state.config.witness == latest.witness
-            if is_eligible and is_appointed and state.has_data and not _has_entry(state, entry):
+            if (
+                is_eligible
+                and is_appointed
+                and state.has_complete_data
+                and not _has_entry(state, entry)
+            ):
                 self._fail("witness", f"{witness} would elect {node}, which is missing {entry}")
 
     # --- commits ----------------------------------------------------------------------------------
 
     def _on_commit(self, node: Node, state: MemberState, offset: int) -> None:
-        entry, config = LogPosition(state.term, offset), state.history[-1].config
-        self._committed.setdefault(state.shard_id, {})[state.term] = entry
-        if _term_at(state, offset) != state.term:
+        entry, config = LogPosition(state.term, offset), state.config_history[-1].config
+        self._commit_position_by_term.setdefault(state.shard_id, {})[state.term] = entry
+        if _term_at_offset(state, offset) != state.term:
             self._fail("commit in the current term", f"{node} committed {offset} in {state.term}")
         others = (each for each in config.members if each != state.node_id)
         acknowledged = (
-            self._acknowledged.get((state.shard_id, each), _ZERO_POSITION) for each in others
+            self._acknowledged_positions.get((state.shard_id, each), _ZERO_POSITION)
+            for each in others
         )
-        count = (state.written >= offset) + sum(
+        count = (state.written_offset >= offset) + sum(
             each.term >= entry.term and each.offset >= offset for each in acknowledged
         )
         if 2 * count > len(config.voters):
             return
         variable = f"durable-witness/{state.shard_id}/ahead"
-        disk = None if config.witness is None else self._ledger.disks[config.witness.node_id]
+        disk = (
+            None if config.witness is None else self._ledger.disk_by_node_id[config.witness.node_id]
+        )
         if disk is None or synced_nodes_conf_variable(disk, variable) != state.node_id:
             self._fail("commit on a quorum", f"{node} committed {entry} with {count} copies")
 
@@ -212,14 +227,17 @@ def _member_state(node: Node) -> MemberState:
 
 
 def _to_simulation_time(node: Node, monotonic_ms: int) -> float:
-    return monotonic_ms / 1000 - node.uptime_s
+    return monotonic_ms / 1000 - node.monotonic_offset_s
 
 
-def _term_at(state: MemberState, offset: int) -> int | None:
+def _term_at_offset(state: MemberState, offset: int) -> int | None:
     """Return the term of the byte before `offset`, or None if the history doesn't reach it."""
-    earlier = (entry for entry in reversed(state.history) if entry.begin < offset)
+    earlier = (entry for entry in reversed(state.config_history) if entry.start_offset < offset)
     return next((entry.config.version.term for entry in earlier), None)
 
 
 def _has_entry(state: MemberState, entry: LogPosition) -> bool:
-    return state.end >= entry.offset and _term_at(state, entry.offset) in (entry.term, None)
+    return state.log_end >= entry.offset and _term_at_offset(state, entry.offset) in (
+        entry.term,
+        None,
+    )

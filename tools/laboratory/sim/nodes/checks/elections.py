@@ -11,58 +11,74 @@ class ElectionChecks:
     """Counts the votes that were really cast."""
 
     def __init__(self, report: ViolationReporter) -> None:
-        self._fail = report.fail
+        self._report_violation = report.fail
         #: The candidate that each voter has chosen, by epoch and voter.
         self._votes: dict[int, dict[str, str]] = {}
         self._voter_counts: dict[tuple[str, int], int] = {}
         #: The slots for which each candidate stands in an epoch, and their last config epoch.
-        self._claims: dict[tuple[str, int], tuple[int, int]] = {}
+        self._candidate_slot_claims: dict[tuple[str, int], tuple[int, int]] = {}
         self._winners: dict[int, str] = {}
 
     def on_event(self, node: Node, event: ProtocolEvent) -> None:
         """Check a vote or a win."""
         match event:
             case events.VotesAsked(epoch):
-                voters = node.gossip.voters
+                voters = node.gossip_state.voters
                 # A node that has won in the same step already counts its own slots.
                 self._voter_counts[node.node_id, epoch] = len(voters)
                 if node.node_id in voters:
                     self._on_vote(node, node.node_id, epoch)
-                primary = node.gossip.shard_primary(node.gossip.myself) or node.gossip.myself
-                self._claims[node.node_id, epoch] = primary.slot_mask, primary.config_epoch
+                primary = (
+                    node.gossip_state.shard_primary(node.gossip_state.myself)
+                    or node.gossip_state.myself
+                )
+                self._candidate_slot_claims[node.node_id, epoch] = (
+                    primary.slot_mask,
+                    primary.config_epoch,
+                )
             case PersistenceStep.DATA_LOADED:
                 voted = (epoch for epoch, votes in self._votes.items() if node.node_id in votes)
-                if node.gossip.last_vote_epoch < max(voted, default=0):
-                    self._fail("vote on disk", f"{node} has forgotten a vote in its restart")
+                if node.gossip_state.last_vote_epoch < max(voted, default=0):
+                    self._report_violation(
+                        "vote on disk", f"{node} has forgotten a vote in its restart"
+                    )
             case events.VoteGranted(candidate_id, epoch):
-                self._check_claim(node, candidate_id, epoch)
+                self._check_claim_not_stale(node, candidate_id, epoch)
                 self._on_vote(node, candidate_id, epoch)
             case events.ElectionWon(epoch):
                 self._on_win(node, epoch)
 
-    def _check_claim(self, voter: Node, candidate_id: str, epoch: int) -> None:
-        mask, config_epoch = self._claims[candidate_id, epoch]
-        mask &= ~voter.gossip.unclaimed_slots
+    def _check_claim_not_stale(self, voter: Node, candidate_id: str, epoch: int) -> None:
+        mask, config_epoch = self._candidate_slot_claims[candidate_id, epoch]
+        mask &= ~voter.gossip_state.unclaimed_slots
         if any(
             o.slot_mask & mask and o.config_epoch > config_epoch
-            for o in voter.gossip.owners.values()
+            for o in voter.gossip_state.slot_owners.values()
         ):
-            self._fail("no vote for stale slots", f"{voter} ignored a newer owner in epoch {epoch}")
+            self._report_violation(
+                "no vote for stale slots", f"{voter} ignored a newer owner in epoch {epoch}"
+            )
 
     def _on_vote(self, node: Node, candidate_id: str, epoch: int) -> None:
         if self._votes.setdefault(epoch, {}).setdefault(node.node_id, candidate_id) != candidate_id:
-            self._fail("one vote per epoch", f"{node} voted twice in epoch {epoch}")
+            self._report_violation("one vote per epoch", f"{node} voted twice in epoch {epoch}")
         if int(synced_nodes_conf_variable(node.disk, "lastVoteEpoch")) < epoch:
-            self._fail("vote on disk", f"{node} sent its vote in epoch {epoch} before saving it")
+            self._report_violation(
+                "vote on disk", f"{node} sent its vote in epoch {epoch} before saving it"
+            )
 
     def _on_win(self, node: Node, epoch: int) -> None:
         if self._winners.setdefault(epoch, node.node_id) != node.node_id:
-            self._fail("one winner per epoch", f"{node} is the second winner of epoch {epoch}")
+            self._report_violation(
+                "one winner per epoch", f"{node} is the second winner of epoch {epoch}"
+            )
         count = [*self._votes.get(epoch, {}).values()].count(node.node_id)
         if 2 * count <= self._voter_counts[node.node_id, epoch]:
-            self._fail("elected by a majority", f"{node} won epoch {epoch} with {count} votes")
+            self._report_violation(
+                "elected by a majority", f"{node} won epoch {epoch} with {count} votes"
+            )
         lines = node.disk.read("nodes.conf", is_synced=True).decode().splitlines()
         if not any("myself,master" in line for line in lines):
-            self._fail(
+            self._report_violation(
                 "vote on disk", f"{node} announced its win in epoch {epoch} before saving it"
             )

@@ -22,7 +22,7 @@ from ......node.protocol_events import (
 from ..cluster import Cluster, Node
 from ..swarm import ClusterKind, Settings
 from ..system.disk import Disk
-from ..system.world import EPOCH_S, Process
+from ..system.world import START_UNIX_TIME_S, Process
 from . import stored_writes
 from .report import ViolationReporter
 from .stored_writes import TRACKED_TAGS
@@ -47,7 +47,7 @@ class LossCause(Enum):
 
 
 #: With `cluster-join`, a node that still has writes lost in any other way must set them aside.
-_ERASING_CAUSES: Final = (None, LossCause.INTERRUPTED_MIGRATION)
+_CAUSES_THAT_ALLOW_ERASING: Final = (None, LossCause.INTERRUPTED_MIGRATION)
 
 
 class AcknowledgedWrite(NamedTuple):
@@ -64,11 +64,11 @@ class WriteLedger:
     def __init__(self, cluster: Cluster, settings: Settings, report: ViolationReporter) -> None:
         self._cluster, self._settings, self._report = cluster, settings, report
         self.writes: dict[bytes, AcknowledgedWrite] = {}
-        self.required: dict[str, set[bytes]] = {tag: set() for tag in TRACKED_TAGS}
+        self.required_tokens_by_tag: dict[str, set[bytes]] = {tag: set() for tag in TRACKED_TAGS}
         self._loss_causes: dict[bytes, LossCause] = {}
         #: The values that each register may have. A register is a key with a TTL, which one client
         #: overwrites and deletes.
-        self.registers: dict[str, set[bytes | None]] = {}
+        self.possible_register_values: dict[str, set[bytes | None]] = {}
         #: The writes that a node has had since it last loaded a file or a snapshot, by slot.
         self.seen_tokens: defaultdict[tuple[Node, str], set[bytes]] = defaultdict(set)
         #: The writes that each node had at the last inspection, by slot.
@@ -76,10 +76,12 @@ class WriteLedger:
         #: The writes that the next process on each disk must load, by slot.
         self._expected_on_disk: defaultdict[Disk, dict[str, set[bytes]]] = defaultdict(dict)
         #: The disk that holds the nodes.conf of each node ID.
-        self.disks: dict[str, Disk] = {}
+        self.disk_by_node_id: dict[str, Disk] = {}
         #: The acknowledged writes that each process had at the earlier checks of its AOF.
-        self._aof_history: defaultdict[Process, list[tuple[float, set[bytes]]]] = defaultdict(list)
-        self._disk_faults: dict[Node, float] = {}
+        self._acked_at_past_aof_checks: defaultdict[Process, list[tuple[float, set[bytes]]]] = (
+            defaultdict(list)
+        )
+        self._disk_fault_ends_at: dict[Node, float] = {}
         #: The operation in progress, if it may lose nothing.
         self._lossless_operation = ""
 
@@ -88,7 +90,7 @@ class WriteLedger:
         """The number of acknowledged writes that were permitted to be lost, by cause."""
         return Counter(self._loss_causes.values())
 
-    def describe(self, tokens: Collection[bytes]) -> str:
+    def describe_oldest_write(self, tokens: Collection[bytes]) -> str:
         """Describe the oldest of some acknowledged writes."""
         first = min(tokens)
         key, node, acknowledged_s = self.writes[first]
@@ -101,18 +103,20 @@ class WriteLedger:
         """Record an acknowledged write. With a `cause`, it may be lost from the start."""
         tag = stored_writes.tag_of(key)
         self.writes[token] = AcknowledgedWrite(key, node, self._cluster.now)
-        self.required[tag].add(token)
+        self.required_tokens_by_tag[tag].add(token)
         if cause is not None:
             self.permit_loss(tag, {token}, cause)
 
     def permit_loss(self, tag: str, tokens: set[bytes], cause: LossCause) -> None:
         """Stop requiring some writes, and stop predicting the registers of their slot."""
         if tokens:
-            self.fail_if_losses_forbidden(f"{self.describe(tokens)} was lost through {cause.value}")
+            self.fail_if_losses_forbidden(
+                f"{self.describe_oldest_write(tokens)} was lost through {cause.value}"
+            )
         self._loss_causes |= dict.fromkeys(tokens, cause)
-        self.required[tag] = self.required[tag] - tokens
-        for key in [key for key in self.registers if key.startswith(tag)]:
-            del self.registers[key]
+        self.required_tokens_by_tag[tag] = self.required_tokens_by_tag[tag] - tokens
+        for key in [key for key in self.possible_register_values if key.startswith(tag)]:
+            del self.possible_register_values[key]
 
     @contextmanager
     def forbid_losses(self, operation: str) -> Iterator[None]:
@@ -131,13 +135,17 @@ class WriteLedger:
     def check_required_writes(self, node: Node, tag: str) -> None:
         """Check that the node that serves a slot has all its required writes."""
         keys = stored_writes.slot_contents(node, tag)
-        if missing := self.required[tag].difference(stored_writes.tokens_in_keys(keys)):
-            self._report.fail("lost write", f"{node} serves {tag} without {self.describe(missing)}")
-        for key in self.registers:
+        if missing := self.required_tokens_by_tag[tag].difference(
+            stored_writes.tokens_in_keys(keys)
+        ):
+            self._report.fail(
+                "lost write", f"{node} serves {tag} without {self.describe_oldest_write(missing)}"
+            )
+        for key in self.possible_register_values:
             if key.startswith(tag):
                 value, expires_at_ms = keys.get(key.encode(), (None, None))
                 self.check_register(node, key, value)
-                ttl_s = (expires_at_ms or 0) / 1000 - EPOCH_S - self._cluster.now
+                ttl_s = (expires_at_ms or 0) / 1000 - START_UNIX_TIME_S - self._cluster.now
                 if value is not None and abs(ttl_s - REGISTER_TTL_S) > REGISTER_TTL_S / 10:
                     self._report.fail("lost write", f"{key} has a TTL of {ttl_s:.0f} s on {node}")
 
@@ -147,17 +155,17 @@ class WriteLedger:
         found = (
             stored_writes.tokens_in_memory(node, tag)
             for node in nodes
-            if node.gossip.myself.is_primary
+            if node.gossip_state.myself.is_primary
         )
         if all(node.is_loaded for node in self._cluster.nodes) and (
-            missing := self.required[tag].difference(*found)
+            missing := self.required_tokens_by_tag[tag].difference(*found)
         ):
-            self._report.fail("lost write", f"no primary has {self.describe(missing)}")
+            self._report.fail("lost write", f"no primary has {self.describe_oldest_write(missing)}")
 
     def check_register(self, node: Node, key: str, value: bytes | None) -> None:
         """Check a value that the owner of a register has, or has returned."""
-        if key in self.registers and value not in self.registers[key]:
-            expected = " or ".join(sorted(map(repr, self.registers[key])))
+        if key in self.possible_register_values and value not in self.possible_register_values[key]:
+            expected = " or ".join(sorted(map(repr, self.possible_register_values[key])))
             self._report.fail("lost write", f"{key} is {value!r} on {node} instead of {expected}")
 
     # --- memory -----------------------------------------------------------------------------------
@@ -165,13 +173,13 @@ class WriteLedger:
     def on_event(self, node: Node, event: ProtocolEvent) -> None:
         """Start a new record of a node's writes whenever it has loaded its data."""
         if event is PersistenceStep.DATA_LOADED:
-            self.disks[node.node_id] = node.disk
-            self._check_loaded(node)
+            self.disk_by_node_id[node.node_id] = node.disk
+            self._check_loaded_writes(node)
         if event is PersistenceStep.DATA_LOADED or event is SyncStep.SNAPSHOT_LOADED:
             for tag in TRACKED_TAGS:
                 self.seen_tokens[node, tag] = set()
-            self._aof_history[node.process].clear()
-            self.inspect(node)
+            self._acked_at_past_aof_checks[node.process].clear()
+            self.check_writes_in_memory(node)
         elif isinstance(event, SlotKeysDeleted | KeysMigrated):
             self._forget_moved_writes(node)
 
@@ -183,10 +191,10 @@ class WriteLedger:
         """
         kept = set().union(*(stored_writes.tokens_in_memory(primary, tag) for tag in TRACKED_TAGS))
         for node in (primary, *primary.replicas):
-            for _, held in self._aof_history[node.process]:
+            for _, held in self._acked_at_past_aof_checks[node.process]:
                 held.intersection_update(kept)
 
-    def inspect(self, node: Node) -> None:
+    def check_writes_in_memory(self, node: Node) -> None:
         """Record the writes in a node's memory, and check those that have disappeared."""
         for tag in TRACKED_TAGS:
             found = stored_writes.tokens_in_keys(stored_writes.slot_contents(node, tag))
@@ -197,15 +205,19 @@ class WriteLedger:
             if self._settings.kind is ClusterKind.MANAGED and (
                 dropped := self._last_inspected_tokens[node, tag] - held
             ):
-                self._check_dropped(node, tag, dropped)
+                self._check_last_copy_not_erased(node, tag, dropped)
             self._last_inspected_tokens[node, tag] = held
             self.seen_tokens[node, tag] |= held
 
-    def _check_dropped(self, node: Node, tag: str, dropped: set[bytes]) -> None:
+    def _check_last_copy_not_erased(self, node: Node, tag: str, dropped: set[bytes]) -> None:
         """Check that a node hasn't erased the last copy of writes that its shard has lost."""
-        erased = {each for each in dropped if self._loss_causes.get(each) not in _ERASING_CAUSES}
+        erased = {
+            each
+            for each in dropped
+            if self._loss_causes.get(each) not in _CAUSES_THAT_ALLOW_ERASING
+        }
         if erased:
-            erased -= stored_writes.tokens_in_set_aside_files(self.disks.values())
+            erased -= stored_writes.tokens_in_set_aside_files(self.disk_by_node_id.values())
         for other in self._cluster.nodes if erased else ():
             if other is not node and other.is_loaded:
                 # A node that is down, or that has just dropped them too, is judged separately.
@@ -214,7 +226,7 @@ class WriteLedger:
                 )
         if erased:
             self._report.fail(
-                "last copy", f"{node} erased the last copy of {self.describe(erased)}"
+                "last copy", f"{node} erased the last copy of {self.describe_oldest_write(erased)}"
             )
 
     # --- disks ------------------------------------------------------------------------------------
@@ -222,12 +234,12 @@ class WriteLedger:
     def record_disk_fault(self, node: Node, seconds: float) -> None:
         """Record that a node's AOF may lag behind its memory."""
         until_s = self._cluster.now + seconds + _DISK_RECOVERY_S
-        self._disk_faults[node] = max(self._disk_faults.get(node, 0), until_s)
+        self._disk_fault_ends_at[node] = max(self._disk_fault_ends_at.get(node, 0), until_s)
         self._cluster.record_disturbance(node, seconds=seconds)
 
     def has_disk_fault(self, node: Node) -> bool:
         """Return whether a node's disk is faulty, or was so a moment ago."""
-        return self._cluster.now < self._disk_faults.get(node, 0)
+        return self._cluster.now < self._disk_fault_ends_at.get(node, 0)
 
     def check_aof(self, node: Node) -> None:
         """Check that a node's AOF has its acknowledged writes, and has synced them in time."""
@@ -238,9 +250,12 @@ class WriteLedger:
             return
         # A write that the node has only just received may be waiting for the end of its pass.
         held = set().union(
-            *(self._last_inspected_tokens[node, tag] & self.required[tag] for tag in TRACKED_TAGS)
+            *(
+                self._last_inspected_tokens[node, tag] & self.required_tokens_by_tag[tag]
+                for tag in TRACKED_TAGS
+            )
         )
-        history = self._aof_history[node.process]
+        history = self._acked_at_past_aof_checks[node.process]
         history.append((now, held))
         for is_synced, age_s in ((False, 0.5), (True, _UNSYNCED_WINDOW_S)):
             earlier = next(
@@ -253,7 +268,7 @@ class WriteLedger:
                 node.disk, is_synced=is_synced
             ):
                 text = f"{node} hasn't {'synced' if is_synced else 'written'} its AOF up to"
-                self._report.fail("complete AOF", f"{text} {self.describe(missing)}")
+                self._report.fail("complete AOF", f"{text} {self.describe_oldest_write(missing)}")
 
     def loss_cause_on_exit(self, node: Node) -> LossCause | None:
         """Return why the process that has just exited may not find its writes on its disk."""
@@ -268,7 +283,7 @@ class WriteLedger:
     def expect_on_disk(self, node: Node, tag: str, owned_since: float) -> None:
         """Record which writes the owner of a slot, which has just exited, must load again."""
         stored, cause = (
-            self.required[tag] & stored_writes.tokens_in_memory(node, tag),
+            self.required_tokens_by_tag[tag] & stored_writes.tokens_in_memory(node, tag),
             self.loss_cause_on_exit(node),
         )
         if cause is not None:
@@ -279,10 +294,10 @@ class WriteLedger:
             stored = {each for each in stored if self.writes[each].acknowledged_at_s < synced_s}
         self._expected_on_disk[node.disk][tag] = stored
 
-    def _check_loaded(self, node: Node) -> None:
+    def _check_loaded_writes(self, node: Node) -> None:
         for tag in TRACKED_TAGS:
             self._last_inspected_tokens[node, tag] = set()
         for tag, stored in self._expected_on_disk.pop(node.disk, {}).items():
             if missing := stored - stored_writes.tokens_in_memory(node, tag):
-                text = f"{node} restarted without {self.describe(missing)}"
+                text = f"{node} restarted without {self.describe_oldest_write(missing)}"
                 self._report.fail("lost write", text)

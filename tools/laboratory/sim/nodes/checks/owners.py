@@ -37,7 +37,7 @@ class KeyMigrationState(Enum):
 
     NONE = "none"
     #: The source and the target share the slot, and together have all its writes.
-    CLEAN = "clean"
+    IN_PROGRESS = "clean"
     #: After a fault, a key may be on both nodes or on neither, as in Redis.
     INTERRUPTED = "interrupted"
 
@@ -47,9 +47,9 @@ class _RivalClaimant:
     """A node that claims a slot, or did so recently, without being its true owner."""
 
     process: Process
-    cause: LossCause
+    loss_cause: LossCause
     #: How long it may acknowledge writes once a majority has heard of the true owner.
-    window_s: float
+    fencing_window_s: float
     #: Until this time, it must not serve the slot at all, because it has agreed to the change.
     paused_until: float = 0
     outvoted_at: float | None = None
@@ -60,7 +60,7 @@ class _Owner:
     node: Node
     node_id: str
     epoch: int
-    since: float
+    owned_since: float
     process: Process
     #: Why the owner may be missing writes once it has restarted.
     exit_loss_cause: LossCause | None = None
@@ -79,24 +79,26 @@ class SlotOwnerChecks:
         self._cluster, self._settings = cluster, settings
         self._ledger, self._report = ledger, report
         self.promotions = PromotionChecks(cluster, settings, ledger, report)
-        self._strict_waits = GiveUpNeverChecks(cluster, settings, ledger, report)
+        self._give_up_never_checks = GiveUpNeverChecks(cluster, settings, ledger, report)
         self._owners = {tag: _new_owner(cluster.owner(tag)) for tag in TRACKED_TAGS}
-        self._claims: dict[Node, tuple[object, ...]] = {}
+        self._last_claims_by_node: dict[Node, tuple[object, ...]] = {}
         #: The promotion, or the source of the import, that explains a node's next claim.
         self._claim_reasons: dict[Node, Promotion | str] = {}
         #: What each primary had when it shut down cleanly, by node ID, until it serves again.
-        self._final_states: dict[str | None, object] = {}
+        self._states_at_clean_shutdown: dict[str | None, object] = {}
         #: The IDs of those among them whose successor had all of that.
-        self._fully_replaced_ids: set[str | None] = set()
+        self._losslessly_replaced_ids: set[str | None] = set()
 
     def on_event(self, node: Node, event: ProtocolEvent) -> None:
         """Record how a node is about to get slots."""
         self.promotions.on_event(node, event)
         match event:
             case events.BecamePrimary(RoleChangeReason.ELECTED | RoleChangeReason.TAKEOVER):
-                promotion = self._claim_reasons[node] = self.promotions.finish(node, event)
-                if self._final_states.get(event.former) == _migration_state(node):
-                    self._fully_replaced_ids.add(event.former)
+                promotion = self._claim_reasons[node] = self.promotions.classify_promotion(
+                    node, event
+                )
+                if self._states_at_clean_shutdown.get(event.former) == _migration_state(node):
+                    self._losslessly_replaced_ids.add(event.former)
                 elif not promotion.is_planned:
                     self.interrupt_key_migrations()
             case events.ManualFailoverEnded(ManualFailoverEndReason.TIMEOUT):
@@ -106,36 +108,36 @@ class SlotOwnerChecks:
 
     def on_step(self, node: Node) -> None:
         """Process any change to the slots that a node claims or serves."""
-        state, is_healthy = node.gossip, node.cluster_part.view.is_healthy
+        state, is_healthy = node.gossip_state, node.cluster_part.routing_state.is_healthy
         myself = state.myself
         claims = (
             node.process,
             myself.slot_mask,
             myself.config_epoch,
-            len(state.withheld_slots),
+            len(state.unadvertised_slots),
             is_healthy,
         )
-        if claims != (last := self._claims.get(node, ())):
-            self._claims[node] = claims
+        if claims != (last := self._last_claims_by_node.get(node, ())):
+            self._last_claims_by_node[node] = claims
             if is_healthy and last and not last[-1]:
                 self._check_replaced_primary_not_serving(node)
-            if is_healthy and self._final_states.pop(node.node_id, None) is not None:
-                if node.node_id in self._fully_replaced_ids and myself.slot_mask:
+            if is_healthy and self._states_at_clean_shutdown.pop(node.node_id, None) is not None:
+                if node.node_id in self._losslessly_replaced_ids and myself.slot_mask:
                     self.interrupt_key_migrations()
-                self._fully_replaced_ids.discard(node.node_id)
+                self._losslessly_replaced_ids.discard(node.node_id)
             reason = self._claim_reasons.pop(node, None)
-            for tag in filter(node.owns, TRACKED_TAGS):
+            for tag in filter(node.owns_key, TRACKED_TAGS):
                 self._on_claim(node, tag, reason)
 
     def _check_replaced_primary_not_serving(self, node: Node) -> None:
         """Check that a primary doesn't serve again after a majority has heard of its successor."""
-        for tag in filter(node.owns, TRACKED_TAGS):
+        for tag in filter(node.owns_key, TRACKED_TAGS):
             owner = self._owners[tag]
             rival = owner.rivals.get(node.node_id)
             is_known = rival is not None and rival.outvoted_at is not None
             if (
                 is_known
-                and node.gossip.myself.config_epoch < owner.epoch
+                and node.gossip_state.myself.config_epoch < owner.epoch
                 and self._is_outvoted(node, tag)
             ):
                 self._report.fail("split brain", f"{node} serves {tag} again after it was replaced")
@@ -144,22 +146,22 @@ class SlotOwnerChecks:
         """Record what a process that has just exited leaves on its disk."""
         cause = self._ledger.loss_cause_on_exit(node)
         # The operator only notices a MIGRATE that was cut short once it has timed out.
-        if node.gossip.myself.slot_mask and (
+        if node.gossip_state.myself.slot_mask and (
             cause is not None or node.cluster_part.is_migrating_keys()
         ):
             self.interrupt_key_migrations()
-        elif node.process.exit_code == 0 and node.gossip.myself.slot_mask:
-            self._final_states[node.node_id] = _migration_state(node)
+        elif node.process.exit_code == 0 and node.gossip_state.myself.slot_mask:
+            self._states_at_clean_shutdown[node.node_id] = _migration_state(node)
         for tag, owner in self._owners.items():
             if owner.node_id == node.node_id:
                 owner.exit_loss_cause = owner.exit_loss_cause or cause
-                if owner.process is node.process and node.gossip.myself.slot_mask:
+                if owner.process is node.process and node.gossip_state.myself.slot_mask:
                     # It may have become the owner since the last inspection.
-                    self._strict_waits.record_owner(node, tag)
+                    self._give_up_never_checks.record_serving_shard(node, tag)
                 if owner.key_migration is KeyMigrationState.NONE and owner.process is node.process:
-                    self._ledger.expect_on_disk(node, tag, owner.since)
+                    self._ledger.expect_on_disk(node, tag, owner.owned_since)
 
-    def inspect(self) -> None:
+    def check_owners_and_rivals(self) -> None:
         """Audit the owners, and start the fencing window of each rival that a majority rejects."""
         for tag, owner in self._owners.items():
             claimants = [node for node in self._cluster.nodes if _is_claiming_slot(node, tag)]
@@ -169,8 +171,8 @@ class SlotOwnerChecks:
                     rival.outvoted_at = self._cluster.now
             is_serving = owner.process.is_alive and owner.node in claimants
             if is_serving:
-                self._strict_waits.record_owner(owner.node, tag)
-            if owner.key_migration is KeyMigrationState.CLEAN:
+                self._give_up_never_checks.record_serving_shard(owner.node, tag)
+            if owner.key_migration is KeyMigrationState.IN_PROGRESS:
                 self._ledger.check_migrating_slot(tag)
             elif is_serving and owner.key_migration is KeyMigrationState.NONE:
                 self._ledger.check_required_writes(owner.node, tag)
@@ -187,7 +189,7 @@ class SlotOwnerChecks:
         owner = self._owners[tag]
         if owner.key_migration is KeyMigrationState.INTERRUPTED:
             return LossCause.INTERRUPTED_MIGRATION
-        if owner.key_migration is KeyMigrationState.CLEAN:
+        if owner.key_migration is KeyMigrationState.IN_PROGRESS:
             return None if is_write or not self._is_handing_over(node) else LossCause.FENCING_WINDOW
         if node.node_id == owner.node_id:
             return None
@@ -196,26 +198,26 @@ class SlotOwnerChecks:
             self._report.fail("routing", f"{node} served a {kind} in {owner.node}'s slot {tag}")
             return None
         is_paused = node.process is rival.process and self._cluster.now < rival.paused_until
-        if is_paused and (is_write or rival.cause is LossCause.INTERRUPTED_MIGRATION):
+        if is_paused and (is_write or rival.loss_cause is LossCause.INTERRUPTED_MIGRATION):
             return None
-        window_s = rival.window_s if is_write else 2 * self._settings.timeout_s + 1
+        window_s = rival.fencing_window_s if is_write else 2 * self._settings.node_timeout_s + 1
         if rival.outvoted_at is not None and sent_s > rival.outvoted_at + window_s:
             text = f"{node} served a {kind} in {tag} {sent_s - rival.outvoted_at:.2f} s after"
             self._report.fail("split brain", f"{text} a majority had heard of its successor")
-        return rival.cause
+        return rival.loss_cause
 
     def _is_handing_over(self, node: Node) -> bool:
         """Return whether a paused primary has a successor. As in Redis, it still serves reads."""
-        manual = node.gossip.manual
+        manual = node.gossip_state.manual_failover
         successor = None if manual is None else self._cluster.node_with_id(manual.replica_id)
         return successor is not None and successor.is_primary
 
     def _is_outvoted(self, node: Node, tag: str) -> bool:
         """Return whether too few of a node's voters still regard it as the owner of a slot."""
-        voters = filter(None, map(self._cluster.node_with_id, node.gossip.voters))
-        owners = (voter.gossip.owner_of(TRACKED_SLOTS[tag]) for voter in voters)
+        voters = filter(None, map(self._cluster.node_with_id, node.gossip_state.voters))
+        owners = (voter.gossip_state.owner_of(TRACKED_SLOTS[tag]) for voter in voters)
         return sum(each is None or each.node_id == node.node_id for each in owners) < (
-            node.gossip.quorum
+            node.gossip_state.quorum
         )
 
     # --- changes of owner -------------------------------------------------------------------------
@@ -223,14 +225,14 @@ class SlotOwnerChecks:
     def _on_claim(
         self, node: Node, tag: str, reason: Promotion | str | None, *, wins: bool = False
     ) -> None:
-        owner, epoch = self._owners[tag], node.gossip.myself.config_epoch
+        owner, epoch = self._owners[tag], node.gossip_state.myself.config_epoch
         if node.node_id == owner.node_id:
             owner.epoch = epoch
-            if node.process is not owner.process and node.cluster_part.view.is_healthy:
+            if node.process is not owner.process and node.cluster_part.routing_state.is_healthy:
                 self._on_restart(node, tag, owner)
             return
         is_successor = isinstance(reason, Promotion) and reason.former_primary_id == owner.node_id
-        is_claimed = is_successor or TRACKED_SLOTS[tag] not in node.gossip.withheld_slots
+        is_claimed = is_successor or TRACKED_SLOTS[tag] not in node.gossip_state.unadvertised_slots
         if wins or (is_claimed and epoch > owner.epoch):
             self._transfer_ownership(node, tag, reason)
         elif node.node_id not in owner.rivals or reason is not None:
@@ -240,25 +242,27 @@ class SlotOwnerChecks:
                 else LossCause.FENCING_WINDOW
             )
             owner.rivals[node.node_id] = _RivalClaimant(
-                node.process, cause, self._settings.timeout_s + 1
+                node.process, cause, self._settings.node_timeout_s + 1
             )
 
     def _is_disk_gone(self, owner: _Owner) -> bool:
-        return owner.node.disk is not self._ledger.disks[owner.node_id]
+        return owner.node.disk is not self._ledger.disk_by_node_id[owner.node_id]
 
     def _has_abandoned_claim(self, owner: _Owner, tag: str) -> bool:
         """Return whether the owner will never defend its claim, although its epoch is greater."""
         if not self._is_disk_gone(owner):
-            return owner.node.is_up and owner.node.is_loaded and not owner.node.owns(tag)
+            return owner.node.is_up and owner.node.is_loaded and not owner.node.owns_key(tag)
         running = (node for node in self._cluster.nodes if node.is_serving)
-        return not any(owner.node_id in node.gossip.owners for node in running)
+        return not any(owner.node_id in node.gossip_state.slot_owners for node in running)
 
     def _on_restart(self, node: Node, tag: str, owner: _Owner) -> None:
         owner.process, cause, owner.exit_loss_cause = node.process, owner.exit_loss_cause, None
         if owner.key_migration is KeyMigrationState.NONE and cause is not None:
-            missing = self._ledger.required[tag] - stored_writes.tokens_in_memory(node, tag)
+            missing = self._ledger.required_tokens_by_tag[tag] - stored_writes.tokens_in_memory(
+                node, tag
+            )
             self.promotions.check_restart(node, tag, missing)
-            self._strict_waits.check(node, tag, missing)
+            self._give_up_never_checks.check_no_avoidable_rollback(node, tag, missing)
             self._ledger.permit_loss(tag, missing, cause)
 
     def _transfer_ownership(self, node: Node, tag: str, reason: Promotion | str | None) -> None:
@@ -266,28 +270,38 @@ class SlotOwnerChecks:
         new = self._owners[tag] = _new_owner(node)
         new.key_migration, new.rivals = old.key_migration, old.rivals
         new.rivals.pop(node.node_id, None)
-        rival = _RivalClaimant(old.process, LossCause.FENCING_WINDOW, self._settings.timeout_s + 1)
+        rival = _RivalClaimant(
+            old.process, LossCause.FENCING_WINDOW, self._settings.node_timeout_s + 1
+        )
         if old.key_migration is not KeyMigrationState.NONE:
             return
         new.rivals[old.node_id] = rival
         if reason == old.node_id and old.exit_loss_cause is not None:
             self._on_migration_before_serving(tag, old)
-        missing, cause = ledger.required[tag] - stored_writes.tokens_in_memory(node, tag), None
+        missing, cause = (
+            ledger.required_tokens_by_tag[tag] - stored_writes.tokens_in_memory(node, tag),
+            None,
+        )
         if reason == old.node_id:
-            rival.cause, rival.paused_until = LossCause.INTERRUPTED_MIGRATION, now + _CLIENT_PAUSE_S
+            rival.loss_cause, rival.paused_until = (
+                LossCause.INTERRUPTED_MIGRATION,
+                now + _CLIENT_PAUSE_S,
+            )
             self._record_migration(tag, old.node)
             self.promotions.check_import(node, tag)
         elif isinstance(reason, Promotion) and reason.former_primary_id == old.node_id:
             new.source_shard_id = old.source_shard_id
             # A primary that restarted has already lost writes, even if it agrees to the failover.
             reason = reason._replace(is_planned=reason.is_planned and old.exit_loss_cause is None)
-            cause = self.promotions.check(node, tag, missing, reason, self._is_disk_gone(old))
+            cause = self.promotions.check_promoted_replica(
+                node, tag, missing, reason, self._is_disk_gone(old)
+            )
             if not reason.is_forced:
-                self._strict_waits.check(node, tag, missing)
+                self._give_up_never_checks.check_no_avoidable_rollback(node, tag, missing)
             if reason.is_planned:
                 rival.paused_until = reason.started_at_s + _CLIENT_PAUSE_S
             elif not reason.is_forced:
-                rival.window_s = _FENCING_WINDOW_S
+                rival.fencing_window_s = _FENCING_WINDOW_S
         else:
             cause = self._indirect_transfer_loss_cause(node, tag, old, missing, reason)
         if cause not in (None, LossCause.LOST_DISK, LossCause.TAKEOVER):
@@ -299,14 +313,16 @@ class SlotOwnerChecks:
 
     def _on_migration_before_serving(self, tag: str, old: _Owner) -> None:
         """Handle an export by a restarted primary that hasn't served any client yet."""
-        if old.node.is_loaded and old.node.gossip.availability.phase is Phase.SERVING:
+        if old.node.is_loaded and old.node.gossip_state.availability.phase is Phase.SERVING:
             # It has compared its data, but the cluster is down because of another shard.
             self._on_restart(old.node, tag, old)
-        missing = self._ledger.required[tag] - stored_writes.tokens_in_memory(
+        missing = self._ledger.required_tokens_by_tag[tag] - stored_writes.tokens_in_memory(
             self._owners[tag].node, tag
         )
         if missing:
-            text = f"{old.node} exported {tag} without {self._ledger.describe(missing)}"
+            text = (
+                f"{old.node} exported {tag} without {self._ledger.describe_oldest_write(missing)}"
+            )
             self._report.fail("handover", text)
 
     def _indirect_transfer_loss_cause(
@@ -315,21 +331,21 @@ class SlotOwnerChecks:
         """Explain why a node has won a slot without getting it from its true owner."""
         if self._is_disk_gone(old):
             return LossCause.LOST_DISK
-        if node.gossip.myself.shard_id == old.source_shard_id:
+        if node.gossip_state.myself.shard_id == old.source_shard_id:
             self._ledger.fail_if_losses_forbidden(f"{node} took back the migrated slot {tag}")
             return LossCause.INTERRUPTED_MIGRATION
         if isinstance(reason, Promotion):
             # Two replicas of one primary were elected in turn.
             return LossCause.FAILOVER
         if missing:
-            text = f"{node} took {tag} from {old.node} without {self._ledger.describe(missing)}"
+            text = f"{node} took {tag} from {old.node} without {self._ledger.describe_oldest_write(missing)}"
             self._report.fail("epoch", text)
         return None
 
     def _record_migration(self, tag: str, source: Node) -> None:
-        shard_id = self._owners[tag].source_shard_id = source.gossip.myself.shard_id
+        shard_id = self._owners[tag].source_shard_id = source.gossip_state.myself.shard_id
         for node in self._cluster.nodes:
-            if node.is_loaded and node.gossip.myself.shard_id != shard_id:
+            if node.is_loaded and node.gossip_state.myself.shard_id != shard_id:
                 # It may have dropped these writes when its shard last gave the slot away.
                 self._ledger.seen_tokens[node, tag] = stored_writes.tokens_in_memory(node, tag)
 
@@ -337,7 +353,7 @@ class SlotOwnerChecks:
 
     def start_key_migration(self, tag: str) -> None:
         """Record that an operator starts to migrate a slot key by key."""
-        self._owners[tag].key_migration = KeyMigrationState.CLEAN
+        self._owners[tag].key_migration = KeyMigrationState.IN_PROGRESS
         self._owners[tag].rivals.clear()
         if not self.can_migrate_cleanly(tag):
             self._cluster.log_line("app", f"== {tag} is opened during a fault")
@@ -345,19 +361,21 @@ class SlotOwnerChecks:
 
     def can_migrate_cleanly(self, tag: str) -> bool:
         """Return whether no fault has left anything that would spoil a key-by-key migration."""
-        masks = [node.gossip.myself.slot_mask for node in self._cluster.nodes if node.is_primary]
+        masks = [
+            node.gossip_state.myself.slot_mask for node in self._cluster.nodes if node.is_primary
+        ]
         has_rivals = sum(map(int.bit_count, masks)) > reduce(or_, masks, 0).bit_count()
         # An atomic migration can leave keys behind until shortly after a restart or a promotion.
         holders = [
             n for n in self._cluster.nodes if n.is_primary and stored_writes.slot_contents(n, tag)
         ]
         are_running = all(each.process.is_alive for each in self._owners.values())
-        return are_running and not has_rivals and all(node.owns(tag) for node in holders)
+        return are_running and not has_rivals and all(node.owns_key(tag) for node in holders)
 
     def interrupt_key_migrations(self) -> None:
         """Record a fault that may lose or duplicate the keys of the open slots."""
         for owner in self._owners.values():
-            if owner.key_migration is KeyMigrationState.CLEAN:
+            if owner.key_migration is KeyMigrationState.IN_PROGRESS:
                 owner.key_migration = KeyMigrationState.INTERRUPTED
 
     def finish_key_migration(self, tag: str, source: Node, target: Node) -> None:
@@ -371,21 +389,25 @@ class SlotOwnerChecks:
         self._owners[tag].rivals[source.node_id] = rival
         self._record_migration(tag, source)
         if old.key_migration is KeyMigrationState.INTERRUPTED:
-            missing = ledger.required[tag] - stored_writes.tokens_in_memory(target, tag)
+            missing = ledger.required_tokens_by_tag[tag] - stored_writes.tokens_in_memory(
+                target, tag
+            )
             ledger.permit_loss(tag, missing, LossCause.INTERRUPTED_MIGRATION)
         ledger.check_required_writes(target, tag)
 
 
 def _new_owner(node: Node) -> _Owner:
-    return _Owner(node, node.node_id, node.gossip.myself.config_epoch, node.world.now, node.process)
+    return _Owner(
+        node, node.node_id, node.gossip_state.myself.config_epoch, node.world.now, node.process
+    )
 
 
 def _migration_state(node: Node) -> object:
     """Return what a successor needs in order to continue a primary's key-by-key migrations."""
-    state = node.gossip
+    state = node.gossip_state
     keys = [stored_writes.slot_contents(node, tag) for tag in TRACKED_TAGS]
     return keys, set(state.migrating_to), set(state.importing_from)
 
 
 def _is_claiming_slot(node: Node, tag: str) -> bool:
-    return node.is_loaded and node.owns(tag)
+    return node.is_loaded and node.owns_key(tag)

@@ -16,7 +16,7 @@ from .report import ViolationReporter
 from .stored_writes import TRACKED_TAGS
 
 #: How long a manual failover, or a migration's wait for the target's replicas, may last.
-_TIMEOUT_S: Final = 5.0
+_HANDOVER_TIMEOUT_S: Final = 5.0
 #: How long a restarted node may need to connect to the others.
 _RECONNECT_GRACE_S: Final = 0.3
 
@@ -44,15 +44,15 @@ class PromotionChecks:
         #: The last time at which no fault was active, and all links had recovered.
         self._fault_free_at = 0.0
         #: When an operator last sent CLUSTER FAILOVER FORCE to each node.
-        self.forced_at: dict[Node, float] = {}
+        self.forced_failover_at: dict[Node, float] = {}
         self._manual_failover_started_at: dict[Node, float] = {}
-        self._is_manual: dict[Node, bool] = {}
-        self._is_forced: dict[Node, bool] = {}
+        self._is_manual_by_node: dict[Node, bool] = {}
+        self._is_forced_by_node: dict[Node, bool] = {}
         #: For each candidate, the writes that its siblings had when it scheduled its election.
-        self._sibling_tokens: dict[Node, dict[tuple[Node, str], set[bytes]]] = {}
+        self._sibling_writes_at_election: dict[Node, dict[tuple[Node, str], set[bytes]]] = {}
         #: The shards with which each process has been in sync.
         self._synced_shards: set[tuple[Process, str]] = set()
-        self._linked_at: dict[Node, float] = {}
+        self._replication_linked_at: dict[Node, float] = {}
         self._import_started_at: dict[Node, float] = {}
         #: When each target had last heard from its replicas as the import started, by address.
         self._last_replica_contact_at: dict[Node, dict[str, float]] = {}
@@ -62,52 +62,59 @@ class PromotionChecks:
     def record_fault_free(self) -> None:
         """Record that all earlier faults and commands have had their effect."""
         self._fault_free_at = self._cluster.now
-        self.forced_at.clear()
+        self.forced_failover_at.clear()
 
     def on_event(self, node: Node, event: ProtocolEvent) -> None:
         """Record the steps that lead to a promotion or a handover."""
         now = self._cluster.now
         match event:
             case SyncStep.LINK_UP | SyncStep.SNAPSHOT_LOADED:
-                self._synced_shards.add((node.process, node.gossip.myself.shard_id))
-                self._linked_at[node] = now
+                self._synced_shards.add((node.process, node.gossip_state.myself.shard_id))
+                self._replication_linked_at[node] = now
             case events.ManualFailoverStarted(node.node_id):
                 self._manual_failover_started_at[node] = now
                 # A primary that shuts down also uses FORCE, but only once the replica is in sync.
-                manual, forced_at = node.gossip.manual, self.forced_at.get(node, -inf)
-                may_be_forced = now < forced_at + _TIMEOUT_S + 4 * self._settings.timeout_s
-                self._is_forced[node] = may_be_forced and (manual is None or manual.can_start)
+                manual, forced_at = (
+                    node.gossip_state.manual_failover,
+                    self.forced_failover_at.get(node, -inf),
+                )
+                may_be_forced = (
+                    now < forced_at + _HANDOVER_TIMEOUT_S + 4 * self._settings.node_timeout_s
+                )
+                self._is_forced_by_node[node] = may_be_forced and (
+                    manual is None or manual.can_start
+                )
             case events.ElectionScheduled():
-                election = node.gossip.election
-                self._is_manual[node] = election is not None and election.is_manual
-                siblings = self._replicas_of(node.gossip.myself.replica_of)
-                self._sibling_tokens[node] = {
+                election = node.gossip_state.election
+                self._is_manual_by_node[node] = election is not None and election.is_manual
+                siblings = self._replicas_of(node.gossip_state.myself.replica_of)
+                self._sibling_writes_at_election[node] = {
                     (each, tag): stored_writes.tokens_in_memory(each, tag)
                     for each in siblings
                     for tag in TRACKED_TAGS
                 }
             case MigrationStepped("receiving-snapshot"):
                 self._import_started_at[node] = now
-                with node.inspecting() as machine:
+                with node.in_process_context() as machine:
                     self._last_replica_contact_at[node] = {
-                        peer.ip: now - peer.idle_ms(machine.clock.steady_ms) / 1000
+                        peer.ip: now - peer.idle_ms(machine.clock.unfrozen_now_ms) / 1000
                         for peer in machine.replication.replicas
                     }
 
-    def finish(self, node: Node, event: events.BecamePrimary) -> Promotion:
+    def classify_promotion(self, node: Node, event: events.BecamePrimary) -> Promotion:
         """Classify a promotion."""
         is_takeover, started_s = (
             event.reason is RoleChangeReason.TAKEOVER,
             self._manual_failover_started_at.get(node, -inf),
         )
-        is_manual = self._is_manual.pop(node, False) and not is_takeover
-        is_forced = is_manual and self._is_forced[node]
+        is_manual = self._is_manual_by_node.pop(node, False) and not is_takeover
+        is_forced = is_manual and self._is_forced_by_node[node]
         former = self._cluster.node_with_id(event.former)
         has_paused = former is not None and former.started_at < started_s
         is_planned = is_manual and not is_forced and has_paused
         return Promotion(event.former, is_takeover, is_forced, is_planned, started_s)
 
-    def check(
+    def check_promoted_replica(
         self, node: Node, tag: str, missing: set[bytes], promotion: Promotion, is_disk_gone: bool
     ) -> LossCause | None:
         """Check a promoted replica, and return why it may be missing writes."""
@@ -118,7 +125,7 @@ class PromotionChecks:
             self._check_takeover(node, tag, missing, is_disk_gone)
         elif missing and is_empty and not self._has_shard_data(node):
             text = f"{node} was elected without any data of its shard, such as"
-            self._report.fail("promotion", f"{text} {self._ledger.describe(missing)}")
+            self._report.fail("promotion", f"{text} {self._ledger.describe_oldest_write(missing)}")
         if missing and not promotion.is_forced:
             self._check_siblings(node, tag, missing, promotion)
         if promotion.is_takeover:
@@ -126,13 +133,13 @@ class PromotionChecks:
         return LossCause.FAILOVER
 
     def _has_shard_data(self, node: Node) -> bool:
-        has_synced = (node.process, node.gossip.myself.shard_id) in self._synced_shards
+        has_synced = (node.process, node.gossip_state.myself.shard_id) in self._synced_shards
         return has_synced or node.machine.keyspace.key_count() > 0
 
     def _check_takeover(
         self, node: Node, tag: str, missing: set[bytes], is_disk_gone: bool
     ) -> None:
-        text = f"{node} took over {tag} without {self._ledger.describe(missing)}"
+        text = f"{node} took over {tag} without {self._ledger.describe_oldest_write(missing)}"
         if self._settings.has_aof and not is_disk_gone:
             self._report.fail("promotion", f"{text}, although its primary still has its disk")
         if stored_writes.tokens_in_memory(node, tag):
@@ -140,14 +147,17 @@ class PromotionChecks:
         for other in self._cluster.nodes:
             is_available = other.is_up and other.is_loaded and self._is_reachable(other, node)
             # Another shard may have loaded a snapshot from before it gave the slot away.
-            is_member = is_available and other.gossip.myself.shard_id == node.gossip.myself.shard_id
+            is_member = (
+                is_available
+                and other.gossip_state.myself.shard_id == node.gossip_state.myself.shard_id
+            )
             if is_member and missing & stored_writes.tokens_in_memory(other, tag) and other.primary:
                 self._report.fail("promotion", f"{text}, although {other} has a copy")
 
     def _check_siblings(
         self, node: Node, tag: str, missing: set[bytes], promotion: Promotion
     ) -> None:
-        earlier = self._sibling_tokens.get(node, {})
+        earlier = self._sibling_writes_at_election.get(node, {})
         others = [each for each in self._cluster.nodes if each.is_serving]
         others = [each for each in others if each.node_id != promotion.former_primary_id]
         for sibling in self._replicas_of(promotion.former_primary_id):
@@ -156,7 +166,7 @@ class PromotionChecks:
                 newer &= earlier.get((sibling, tag), set())
             if not newer or not self._is_reachable(sibling, node):
                 continue
-            text = f"{node} was promoted, although {sibling} has {self._ledger.describe(newer)}"
+            text = f"{node} was promoted, although {sibling} has {self._ledger.describe_oldest_write(newer)}"
             is_only_fault = len(others) + 1 >= len(
                 self._cluster.nodes
             ) and self._has_no_recent_faults(others)
@@ -173,7 +183,7 @@ class PromotionChecks:
             newer = missing & stored_writes.tokens_in_memory(replica, tag)
             if not newer or not self._is_reachable(replica, node):
                 continue
-            text = f"{node} serves again, although {replica} has {self._ledger.describe(newer)}"
+            text = f"{node} serves again, although {replica} has {self._ledger.describe_oldest_write(newer)}"
             self._report.fail("promotion", text)
 
     def check_import(self, target: Node, tag: str) -> None:
@@ -181,17 +191,19 @@ class PromotionChecks:
         ledger, started_s = self._ledger, self._import_started_at[target]
         old = {
             each
-            for each in ledger.required[tag]
+            for each in ledger.required_tokens_by_tag[tag]
             if ledger.writes[each].acknowledged_at_s < started_s
         }
         for replica in self._replicas_of(target.node_id):
             # A target stops waiting for a replica, and doesn't start to wait for a silent one.
             if (
                 self._cluster.now
-                > self._last_replica_contact_at[target].get(replica.ip, -inf) + _TIMEOUT_S - 0.1
+                > self._last_replica_contact_at[target].get(replica.ip, -inf)
+                + _HANDOVER_TIMEOUT_S
+                - 0.1
             ):
                 continue
-            was_linked = self._linked_at.get(replica, started_s) < min(
+            was_linked = self._replication_linked_at.get(replica, started_s) < min(
                 started_s - 0.5, self._fault_free_at
             )
             is_linked = (
@@ -201,24 +213,26 @@ class PromotionChecks:
             is_awaited = was_linked and is_linked and any(peer.ip == replica.ip for peer in peers)
             if is_awaited and (missing := old - stored_writes.tokens_in_memory(replica, tag)):
                 text = f"{target} took {tag} before its replica {replica} had received"
-                self._report.fail("handover", f"{text} {ledger.describe(missing)}")
+                self._report.fail("handover", f"{text} {ledger.describe_oldest_write(missing)}")
 
     def _replicas_of(self, primary_id: str | None) -> Iterator[Node]:
         for node in self._cluster.nodes:
-            if node.is_up and node.is_loaded and node.gossip.myself.replica_of == primary_id:
+            if node.is_up and node.is_loaded and node.gossip_state.myself.replica_of == primary_id:
                 yield node
 
     @property
     def _fault_window_start(self) -> float:
         """The time after which a fault may still affect the links, because TCP backs off."""
-        return max(self._fault_free_at, self._cluster.now - 3 * self._settings.timeout_s - 3)
+        return max(self._fault_free_at, self._cluster.now - 3 * self._settings.node_timeout_s - 3)
 
     def _has_no_recent_faults(self, nodes: list[Node]) -> bool:
         return not self._cluster.was_disturbed(nodes, self._fault_window_start)
 
     def _is_reachable(self, node: Node, other: Node) -> bool:
         is_started = node.started_at < self._cluster.now - _RECONNECT_GRACE_S
-        are_members = node.node_id in other.gossip.nodes and other.node_id in node.gossip.nodes
+        are_members = (
+            node.node_id in other.gossip_state.nodes and other.node_id in node.gossip_state.nodes
+        )
         return (
             node is not other
             and is_started

@@ -14,27 +14,29 @@ class ReplicationChecks:
     """Compares each replica with what its primary had at the same offset."""
 
     def __init__(self, report: ViolationReporter) -> None:
-        self._fail = report.fail
+        self._report_violation = report.fail
         #: The primary and the slots that it was responsible for, by replication ID and offset.
         self._primary_contents: dict[tuple[bytes, int], tuple[Node, dict[str, SlotContents]]] = {}
-        self._last_states: dict[Node, tuple[object, ...]] = {}
+        self._last_checked_states: dict[Node, tuple[object, ...]] = {}
 
     def on_event(self, node: Node, event: ProtocolEvent) -> None:
         """Reject any error in a replication stream or an AOF."""
         if isinstance(event, ReplayFailed):
-            self._fail("intact stream", f"{node} failed to apply a command: {event.reason[:200]}")
+            self._report_violation(
+                "intact stream", f"{node} failed to apply a command: {event.reason[:200]}"
+            )
 
     def on_step(self, node: Node) -> None:
         """Record a primary's data, or check a replica's, if its offset has changed."""
-        replication, mask = node.machine.replication, node.gossip.myself.slot_mask
-        position = replication.ids.identity, replication.offset
+        replication, mask = node.machine.replication, node.gossip_state.myself.slot_mask
+        position = replication.ids.replid, replication.offset
         state = position, mask, replication.link_state
-        if state == self._last_states.get(node) or replication.is_applying:
+        if state == self._last_checked_states.get(node) or replication.is_data_ahead_of_offset:
             return
-        self._last_states[node] = state
+        self._last_checked_states[node] = state
         if not replication.is_replica:
-            importing = node.gossip.importing_from
-            served = node.shard.served_slots if node.shard.is_enabled else mask
+            importing = node.gossip_state.importing_from
+            served = node.shard.served_slots if node.shard.is_durable_mode_on else mask
             tags = (
                 tag
                 for tag in TRACKED_TAGS
@@ -45,13 +47,15 @@ class ReplicationChecks:
                 {tag: stored_writes.slot_contents(node, tag) for tag in tags},
             )
         elif replication.is_link_up and position in self._primary_contents:
-            self._compare(node, *self._primary_contents[position])
+            self._compare_with_primary(node, *self._primary_contents[position])
 
-    def _compare(self, replica: Node, primary: Node, slots: dict[str, SlotContents]) -> None:
+    def _compare_with_primary(
+        self, replica: Node, primary: Node, slots: dict[str, SlotContents]
+    ) -> None:
         for tag, expected in slots.items():
             found = stored_writes.slot_contents(replica, tag)
             if found != expected:
                 key = min(key for key, _ in found.items() ^ expected.items())
                 offset = replica.machine.replication.offset
                 text = f"{replica} differs from {primary} in {key.decode()} at offset {offset}"
-                self._fail("same offset, same data", text)
+                self._report_violation("same offset, same data", text)

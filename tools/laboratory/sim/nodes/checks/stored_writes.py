@@ -20,29 +20,29 @@ TRACKED_SLOTS: Final[Mapping[str, int]] = {
 }
 TRACKED_TAGS: Final = tuple(TRACKED_SLOTS)
 #: Follows the tag in keys that contain no tokens, and may expire at any moment.
-UNTRACKED_MARKER: Final = "~"
-TOKEN_BYTES: Final = 7
-_TOKEN: Final = re.compile(rb"<\d{5}>")
-_TAG_CHARS: Final = 3
-_AOF_FILE: Final = re.compile(r"file (\S+) seq \d+ type [bi]")
+UNTRACKED_KEY_MARKER: Final = "~"
+WRITE_TOKEN_BYTES: Final = 7
+_WRITE_TOKEN_PATTERN: Final = re.compile(rb"<\d{5}>")
+_HASH_TAG_LENGTH: Final = 3
+_AOF_MANIFEST_LINE_PATTERN: Final = re.compile(r"file (\S+) seq \d+ type [bi]")
 
 #: The value and the expiration time of each tracked key. A collection's elements are joined.
 SlotContents = dict[bytes, tuple[bytes, int | None]]
 
 
-def write_token(number: int) -> bytes:
+def token_for_write(number: int) -> bytes:
     """Return the token of the nth write."""
     return b"<%05d>" % number
 
 
 def tag_of(key: str) -> str:
     """Return the hash tag of a tracked key."""
-    return key[:_TAG_CHARS]
+    return key[:_HASH_TAG_LENGTH]
 
 
 def find_tokens(data: bytes | bytearray) -> list[bytes]:
     """Return the tokens in a string."""
-    return _TOKEN.findall(data)
+    return _WRITE_TOKEN_PATTERN.findall(data)
 
 
 def _flatten_value(value: Any) -> bytes:
@@ -54,8 +54,8 @@ def _flatten_value(value: Any) -> bytes:
 
 def slot_contents(node: Node, tag: str) -> SlotContents:
     """Return the tracked keys of a slot in a node's memory; after a crash, as they were then."""
-    untracked = (tag + UNTRACKED_MARKER).encode()
-    with node.inspecting() as machine:
+    untracked = (tag + UNTRACKED_KEY_MARKER).encode()
+    with node.in_process_context() as machine:
         return {
             key: (_flatten_value(value), expires_at_ms)
             for key, value, expires_at_ms in machine.keyspace.database(0).items_of_slot(
@@ -75,25 +75,25 @@ def tokens_in_memory(node: Node, tag: str) -> set[bytes]:
     return set(tokens_in_keys(slot_contents(node, tag)))
 
 
-class _TokenSink(SnapshotSink):
+class _SnapshotTokenCollector(SnapshotSink):
     def __init__(self) -> None:
         self.tokens: set[bytes] = set()
 
     def on_key(self, database: int, key: bytes, value: Any, *metadata: Any, **named: Any) -> None:
-        if key.startswith(b"{") and UNTRACKED_MARKER.encode() not in key:
+        if key.startswith(b"{") and UNTRACKED_KEY_MARKER.encode() not in key:
             self.tokens.update(find_tokens(_flatten_value(value)))
 
 
 @lru_cache(32)
 def _tokens_in_snapshot(data: bytes) -> set[bytes]:
-    sink = _TokenSink()
+    sink = _SnapshotTokenCollector()
     SnapshotReader(ReadOptions(), sink).feed(data)
     return sink.tokens
 
 
-def _aof_files(disk: Disk, *, is_synced: bool) -> Iterator[bytes | bytearray]:
+def _aof_file_contents(disk: Disk, *, is_synced: bool) -> Iterator[bytes | bytearray]:
     manifest = disk.read("appendonlydir/appendonly.aof.manifest", is_synced=is_synced)
-    for name in reversed(_AOF_FILE.findall(manifest.decode())):
+    for name in reversed(_AOF_MANIFEST_LINE_PATTERN.findall(manifest.decode())):
         yield disk.read(f"appendonlydir/{name}", is_synced=is_synced)
 
 
@@ -102,13 +102,13 @@ def is_in_aof(disk: Disk, expected_token: bytes, *, is_synced: bool) -> bool:
     return any(
         expected_token
         in (_tokens_in_snapshot(bytes(data)) if has_rdb_signature(bytes(data[:9])) else data)
-        for data in _aof_files(disk, is_synced=is_synced)
+        for data in _aof_file_contents(disk, is_synced=is_synced)
     )
 
 
 def tokens_in_aof(disk: Disk, *, is_synced: bool) -> set[bytes]:
     """Return the tokens in the AOF; with `is_synced`, those that survive any power failure."""
-    files = map(bytes, _aof_files(disk, is_synced=is_synced))
+    files = map(bytes, _aof_file_contents(disk, is_synced=is_synced))
     return set().union(
         *(_tokens_in_snapshot(d) if has_rdb_signature(d[:9]) else find_tokens(d) for d in files)
     )

@@ -30,34 +30,36 @@ class GiveUpNeverChecks:
     ) -> None:
         self._cluster, self._settings = cluster, settings
         self._ledger, self._report = ledger, report
-        self._last_serving: dict[str, _LastServingState] = {}
+        self._last_serving_states: dict[str, _LastServingState] = {}
 
-    def record_owner(self, node: Node, tag: str) -> None:
+    def record_serving_shard(self, node: Node, tag: str) -> None:
         """Record the members of the shard that owns a slot, if it is serving."""
-        state = node.gossip
+        state = node.gossip_state
         if state.availability.phase is Phase.SERVING and not node.process.is_paused:
             member_ids = [node.node_id, *(each.node_id for each in state.replicas_of(state.myself))]
             replicas: list[Process] = [each.process for each in node.replicas]
-            self._last_serving[tag] = _LastServingState(self._cluster.now, member_ids, replicas)
+            self._last_serving_states[tag] = _LastServingState(
+                self._cluster.now, member_ids, replicas
+            )
 
-    def check(self, node: Node, tag: str, missing: set[bytes]) -> None:
+    def check_no_avoidable_rollback(self, node: Node, tag: str, missing: set[bytes]) -> None:
         """Check a node that starts to serve a slot without some writes, and without an operator."""
-        last = self._last_serving.get(tag)
+        last = self._last_serving_states.get(tag)
         if last is None or not missing or node.machine.config.cluster_give_up != "never":
             return
         if any(process.is_alive for process in last.replicas):
             # An ordinary failover may roll back recent writes.
-            since_s = last.at_s - 3 * self._settings.timeout_s - _REPLICA_LAG_MARGIN_S
+            since_s = last.at_s - 3 * self._settings.node_timeout_s - _REPLICA_LAG_MARGIN_S
             missing = {
                 each for each in missing if self._ledger.writes[each].acknowledged_at_s < since_s
             }
         for member_id in last.member_ids:
             if kept := missing & self._writes_of(member_id, tag):
-                text = f"{node} serves without {self._ledger.describe(kept)}, which a member has"
+                text = f"{node} serves without {self._ledger.describe_oldest_write(kept)}, which a member has"
                 self._report.fail("give-up never", text)
 
     def _writes_of(self, node_id: str, tag: str) -> set[bytes]:
-        node, disk = self._cluster.node_with_id(node_id), self._ledger.disks.get(node_id)
+        node, disk = self._cluster.node_with_id(node_id), self._ledger.disk_by_node_id.get(node_id)
         if node is not None and node.is_loaded:
             return stored_writes.tokens_in_memory(node, tag)
         return set() if disk is None else stored_writes.tokens_in_aof(disk, is_synced=False)

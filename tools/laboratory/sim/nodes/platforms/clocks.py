@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable
 
-from ..system.world import EPOCH_S, CurrentProcess, calling_process
+from ..system.world import START_UNIX_TIME_S, CurrentProcess, calling_process
 
 __all__ = [
     "cpu_clock_of_this_thread",
@@ -20,12 +20,12 @@ __all__ = [
 
 def monotonic() -> float:
     process = CurrentProcess.process
-    return process.now() + process.host.uptime_s
+    return process.now() + process.host.monotonic_offset_s
 
 
 def monotonic_ns() -> int:
     process = CurrentProcess.process
-    return int((process.now() + process.host.uptime_s) * 1e9)
+    return int((process.now() + process.host.monotonic_offset_s) * 1e9)
 
 
 elapsed_ns = monotonic_ns
@@ -38,7 +38,7 @@ def cpu_clock_of_this_thread() -> Callable[[], float]:
 
 def unix_time() -> float:
     process = CurrentProcess.process
-    return process.now() + process.host.clock_offset_s + EPOCH_S
+    return process.now() + process.host.wall_clock_offset_s + START_UNIX_TIME_S
 
 
 def unix_time_ns() -> int:

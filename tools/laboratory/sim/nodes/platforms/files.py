@@ -5,15 +5,15 @@ from typing import BinaryIO
 
 from ......node.platforms.files import (
     StrPath,
-    is_file_name,
-    is_windows_file_name,
+    is_valid_file_name,
+    is_valid_windows_file_name,
     read_bytes,
     read_text,
     sync_directory,
     write_bytes,
 )
 from ..system.disk import DATA_DIRECTORY, Directory, Disk, Inode, absolute
-from ..system.files import File, Reader
+from ..system.files import BinaryFileReader, File
 from ..system.world import calling_process
 
 __all__ = [
@@ -21,9 +21,9 @@ __all__ = [
     "close",
     "duplicate",
     "exists",
-    "is_file_name",
     "is_same_file",
-    "is_windows_file_name",
+    "is_valid_file_name",
+    "is_valid_windows_file_name",
     "link",
     "list_directory",
     "make_directory",
@@ -69,7 +69,7 @@ def open_descriptor(path: StrPath, flags: int, mode: int = 0o644) -> int:
 
 
 def open_for_reading(path: StrPath) -> BinaryIO:
-    return Reader(File.open(os.fspath(path), os.O_RDONLY))
+    return BinaryFileReader(File.open(os.fspath(path), os.O_RDONLY))
 
 
 def duplicate(descriptor: int) -> int:
@@ -131,7 +131,7 @@ def is_same_file(path: StrPath, descriptor: int) -> bool:
 
 
 def size_of(path: StrPath) -> int:
-    return _size(_current_disk().find(os.fspath(path)))
+    return _size(_current_disk().lookup_or_raise(os.fspath(path)))
 
 
 def list_directory(path: str = ".") -> list[str]:
@@ -143,7 +143,7 @@ def make_directory(path: str, mode: int = 0o777) -> None:
 
 
 def link(old: str, new: str) -> None:
-    _current_disk().link(new, _current_disk().find(old))
+    _current_disk().link(new, _current_disk().lookup_or_raise(old))
 
 
 def replace(old: str, new: str) -> None:

@@ -18,49 +18,49 @@ class Poller(Pollable):
 
     def __init__(self) -> None:
         super().__init__(calling_process())
-        self._masks: dict[int, int] = {}
+        self._event_masks: dict[int, int] = {}
         #: The files that may have events, by descriptor.
-        self._candidates: dict[int, Pollable] = {}
+        self._maybe_ready_files: dict[int, Pollable] = {}
 
     def watch(self, descriptor: int, *, writable: bool) -> None:
-        if descriptor in self._masks:
+        if descriptor in self._event_masks:
             raise os_error(errno.EEXIST)
         self.process.file(descriptor).watchers.append(self)
-        self._masks[descriptor] = 0
+        self._event_masks[descriptor] = 0
         self.change(descriptor, writable=writable)
 
     def change(self, descriptor: int, *, writable: bool, readable: bool = True) -> None:
-        if descriptor not in self._masks:
+        if descriptor not in self._event_masks:
             raise os_error(errno.ENOENT)
-        self._masks[descriptor] = ERROR_OR_HANGUP | readable * READABLE | writable * WRITABLE
+        self._event_masks[descriptor] = ERROR_OR_HANGUP | readable * READABLE | writable * WRITABLE
         self.on_file_change(self.process.file(descriptor))
 
     def forget(self, descriptor: int, /) -> None:
-        if descriptor not in self._masks:
+        if descriptor not in self._event_masks:
             raise os_error(errno.ENOENT)
         self.on_file_close(self.process.file(descriptor))
 
     def on_file_change(self, file: Pollable) -> None:
-        self._candidates[file.descriptor] = file
+        self._maybe_ready_files[file.descriptor] = file
         self.notify()
 
     def on_file_close(self, file: Pollable) -> None:
-        del self._masks[file.descriptor]
-        self._candidates.pop(file.descriptor, None)
+        del self._event_masks[file.descriptor]
+        self._maybe_ready_files.pop(file.descriptor, None)
         file.watchers.remove(self)
 
     def poll(self, timeout_s: float) -> list[tuple[int, int]]:
         """Return the pending events without blocking; the server then calls `wait` instead."""
         found = []
-        for descriptor, file in list(self._candidates.items()):
-            if mask := file.events() & self._masks[descriptor]:
+        for descriptor, file in list(self._maybe_ready_files.items()):
+            if mask := file.pending_event_mask() & self._event_masks[descriptor]:
                 found.append((descriptor, mask))
             else:
-                del self._candidates[descriptor]
+                del self._maybe_ready_files[descriptor]
         return found
 
-    def events(self) -> int:
-        return READABLE if self._candidates and self.poll(0) else 0
+    def pending_event_mask(self) -> int:
+        return READABLE if self._maybe_ready_files and self.poll(0) else 0
 
     async def wait(self) -> None:
         await trio.lowlevel.wait_readable(self.descriptor)

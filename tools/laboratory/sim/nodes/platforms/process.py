@@ -3,7 +3,7 @@
 from typing import Final, NoReturn
 
 from ......node.platforms.process import CpuTime
-from ..system.world import Killed, calling_process
+from ..system.world import ProcessKilled, calling_process
 
 __all__ = [
     "CpuTime",
@@ -19,7 +19,7 @@ __all__ = [
     "total_memory_bytes",
 ]
 
-_TOTAL_BYTES: Final = 4 << 30
+_TOTAL_MEMORY_BYTES: Final = 4 << 30
 _RESIDENT_BYTES: Final = 50_000 * 1024
 
 
@@ -34,7 +34,7 @@ def is_running(pid: int) -> bool:
 
 def exit_now(status: int) -> NoReturn:
     calling_process().exit(status)
-    raise Killed
+    raise ProcessKilled
 
 
 def boot_id() -> str:
@@ -52,7 +52,7 @@ def cpu_times() -> tuple[CpuTime, CpuTime, CpuTime]:
 
 
 def total_memory_bytes() -> int:
-    return _TOTAL_BYTES
+    return _TOTAL_MEMORY_BYTES
 
 
 def resident_bytes() -> int:

@@ -7,7 +7,7 @@ import trio
 
 from ......node.platforms.signals import is_interrupt
 from ..system.trio_process import TrioProcess
-from ..system.world import Killed, calling_process
+from ..system.world import ProcessKilled, calling_process
 
 __all__ = ["block_all_signals", "handling_interrupts", "is_interrupt", "open_stop_signal_receiver"]
 
@@ -16,8 +16,8 @@ __all__ = ["block_all_signals", "handling_interrupts", "is_interrupt", "open_sto
 def open_stop_signal_receiver() -> Iterator[trio.MemoryReceiveChannel[int]]:
     process = calling_process()
     if not isinstance(process, TrioProcess):
-        raise Killed
-    process.signals, arrivals = trio.open_memory_channel[int](100)
+        raise ProcessKilled
+    process.signal_channel, arrivals = trio.open_memory_channel[int](100)
     yield arrivals
 
 

@@ -12,7 +12,7 @@ from ......node.platforms.sockets import (
     set_no_delay,
     set_tcp_options,
 )
-from ..system.files import Pipe, PipeWriter
+from ..system.files import PipeWriter, WakeupPipe
 from ..system.tcp import Socket
 from ..system.trio_process import getaddrinfo
 from ..system.world import calling_process, os_error
@@ -65,7 +65,7 @@ def is_unix(connection: Socket) -> bool:
 
 
 def open_wakeup_channel() -> tuple[int, int]:
-    pipe = Pipe(calling_process())
+    pipe = WakeupPipe(calling_process())
     return pipe.descriptor, PipeWriter(pipe).descriptor
 
 

@@ -26,7 +26,7 @@ SIMULATED_MODULES: Final = {
 }
 
 
-def real_modules() -> list[ModuleType]:
+def real_platform_modules() -> list[ModuleType]:
     """Import and return the public modules of `node/platforms`."""
     names = [module.name for module in pkgutil.iter_modules(platforms.__path__)]
     return [import_module(f"{platforms.__name__}.{name}") for name in names if name[0] != "_"]
@@ -64,7 +64,7 @@ def _not_simulated_stub(module: ModuleType, name: str) -> Callable[..., NoReturn
 
 def switch_to_simulation() -> None:
     """Replace the functions of `node/platforms`. This can't be undone."""
-    for real in real_modules():
+    for real in real_platform_modules():
         names: dict[str, object] = {
             name: _not_simulated_stub(real, name) for name in public_callable_names(real)
         }

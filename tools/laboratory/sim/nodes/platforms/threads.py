@@ -52,9 +52,9 @@ def _run_as_thread(job: Callable[[], Any]) -> Any:
 async def run_in_thread(function: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
     await trio.lowlevel.checkpoint_if_cancelled()
     with trio.CancelScope(shield=True):
-        await trio.sleep(calling_process().thread_delay())
+        await trio.sleep(calling_process().random_thread_delay_s())
         result = _run_as_thread(lambda: function(*arguments))
-        await trio.sleep(calling_process().thread_delay())
+        await trio.sleep(calling_process().random_thread_delay_s())
     return result
 
 
@@ -82,7 +82,7 @@ class Pool:
     def _schedule_next(self) -> None:
         self._is_busy = bool(self._jobs)
         if self._jobs:
-            calling_process().call_later(calling_process().thread_delay(), self._run_next)
+            calling_process().call_later(calling_process().random_thread_delay_s(), self._run_next)
 
     def _run_next(self) -> None:
         if not self._jobs:
@@ -99,7 +99,7 @@ class Pool:
             report(result, failure)
             self._schedule_next()
 
-        calling_process().call_later(calling_process().thread_delay(), finish)
+        calling_process().call_later(calling_process().random_thread_delay_s(), finish)
 
     def close(self, *, waits: bool) -> None:
         jobs, self._jobs = self._jobs, deque()

@@ -21,7 +21,7 @@ class Inode:
     def __init__(self) -> None:
         self.data = bytearray()
         #: For each change since the last sync: its offset, the old bytes there, and the old size.
-        self.undo: list[tuple[int, bytes, int]] = []
+        self.unsynced_undo_log: list[tuple[int, bytes, int]] = []
 
 
 class Directory:
@@ -51,7 +51,7 @@ class Disk:
         self._root = Directory()
         self._root.entries[DATA_DIRECTORY[1:]] = Directory()
         #: For each unsynced, atomic change of directories: the entries that it replaced.
-        self._undo_log: list[list[_DirectoryEntry]] = []
+        self._directory_undo_log: list[list[_DirectoryEntry]] = []
         #: Files can't grow (ENOSPC). The first write that doesn't fit may be a short one.
         self.is_full = False
         #: Every change and every sync fails (EIO).
@@ -63,7 +63,7 @@ class Disk:
 
     # --- faults and inspection --------------------------------------------------------------------
 
-    def crash_at(self, operation: int, crash: Callable[[], None]) -> None:
+    def schedule_crash_at_change(self, operation: int, crash: Callable[[], None]) -> None:
         """Call `crash` instead of the nth change from now on. It must not return."""
         self._scheduled_crash = operation, crash
 
@@ -80,20 +80,22 @@ class Disk:
 
     def lose_power(self) -> None:
         """Undo a random suffix of the unsynced changes of each file, and of the directories."""
-        for _ in range(self._random_lost_count(len(self._undo_log))):
-            for entry in self._undo_log.pop():
+        for _ in range(self._random_lost_change_count(len(self._directory_undo_log))):
+            for entry in self._directory_undo_log.pop():
                 entry.apply()
-        self._undo_log.clear()
+        self._directory_undo_log.clear()
         for _, inode in self._walk(self._root, ""):
-            for remaining in range(self._random_lost_count(len(inode.undo)), 0, -1):
-                offset, old, size = inode.undo.pop()
+            for remaining in range(
+                self._random_lost_change_count(len(inode.unsynced_undo_log)), 0, -1
+            ):
+                offset, old, size = inode.unsynced_undo_log.pop()
                 inode.data[offset : offset + len(old)] = old
                 if remaining == 1 and len(inode.data) > size and self._rng.random() < 0.5:
                     size = self._rng.randrange(size, len(inode.data))  # A torn write.
                 del inode.data[size:]
-            inode.undo.clear()
+            inode.unsynced_undo_log.clear()
 
-    def _random_lost_count(self, unsynced: int) -> int:
+    def _random_lost_change_count(self, unsynced: int) -> int:
         return self._rng.choice([unsynced, self._rng.randint(0, unsynced)])
 
     def read(self, path: str, *, is_synced: bool = False) -> bytes | bytearray:
@@ -101,7 +103,7 @@ class Disk:
 
         With `is_synced`, return what would remain after the worst possible power failure.
         """
-        undone = reversed(self._undo_log) if is_synced else ()
+        undone = reversed(self._directory_undo_log) if is_synced else ()
         older = {(each.directory, each.name): each.target for change in undone for each in change}
         found: Inode | Directory | None = self._root
         for name in filter(None, absolute(path).split("/")):
@@ -110,17 +112,17 @@ class Disk:
             found = older.get((found, name), found.entries.get(name))
         if not isinstance(found, Inode):
             return b""
-        if not (is_synced and found.undo):
+        if not (is_synced and found.unsynced_undo_log):
             return found.data
         data = bytearray(found.data)
-        for offset, old, size in reversed(found.undo):
+        for offset, old, size in reversed(found.unsynced_undo_log):
             data[offset : offset + len(old)] = old
             del data[size:]
         return data
 
     @property
     def is_crash_armed(self) -> bool:
-        """Whether a crash from `crash_at` is still to come."""
+        """Whether a crash from `schedule_crash_at_change` is still to come."""
         return self._scheduled_crash is not None
 
     @property
@@ -135,7 +137,7 @@ class Disk:
             else:
                 yield from self._walk(target, f"{path}/{name}")
 
-    def _begin_change(self) -> None:
+    def _apply_faults_before_change(self) -> None:
         if self._scheduled_crash is not None:
             remaining, crash = self._scheduled_crash
             self._scheduled_crash = (remaining - 1, crash) if remaining > 1 else None
@@ -153,7 +155,7 @@ class Disk:
             found = found.entries.get(name) if isinstance(found, Directory) else None
         return found
 
-    def find(self, path: str) -> Inode | Directory:
+    def lookup_or_raise(self, path: str) -> Inode | Directory:
         """Return what a path refers to."""
         found = self.lookup(path)
         if found is None:
@@ -162,21 +164,21 @@ class Disk:
 
     def list_directory(self, path: str) -> list[str]:
         """Return the names in a directory."""
-        return [*self._directory(path).entries]
+        return [*self._require_directory(path).entries]
 
-    def _directory(self, path: str) -> Directory:
-        found = self.find(path)
+    def _require_directory(self, path: str) -> Directory:
+        found = self.lookup_or_raise(path)
         if not isinstance(found, Directory):
             raise _os_error(errno.ENOTDIR, path)
         return found
 
-    def _entry(self, path: str, target: Inode | Directory | None) -> _DirectoryEntry:
+    def _make_directory_entry(self, path: str, target: Inode | Directory | None) -> _DirectoryEntry:
         parent, name = os.path.split(absolute(path))
-        return _DirectoryEntry(self._directory(parent), name, target)
+        return _DirectoryEntry(self._require_directory(parent), name, target)
 
     def _change_entries(self, *entries: _DirectoryEntry) -> None:
-        self._begin_change()
-        self._undo_log.append(
+        self._apply_faults_before_change()
+        self._directory_undo_log.append(
             [each._replace(target=each.directory.entries.get(each.name)) for each in entries]
         )
         for entry in entries:
@@ -186,67 +188,71 @@ class Disk:
         """Give a new name to a file or directory."""
         if self.lookup(path) is not None:
             raise _os_error(errno.EEXIST, path)
-        self._change_entries(self._entry(path, target))
+        self._change_entries(self._make_directory_entry(path, target))
 
     def unlink(self, path: str) -> None:
         """Delete a file."""
-        if isinstance(self.find(path), Directory):
+        if isinstance(self.lookup_or_raise(path), Directory):
             raise _os_error(errno.EISDIR, path)
-        self._change_entries(self._entry(path, None))
+        self._change_entries(self._make_directory_entry(path, None))
 
     def remove_directory(self, path: str) -> None:
         """Delete an empty directory."""
-        if self._directory(path).entries:
+        if self._require_directory(path).entries:
             raise _os_error(errno.ENOTEMPTY, path)
-        self._change_entries(self._entry(path, None))
+        self._change_entries(self._make_directory_entry(path, None))
 
     def rename(self, old: str, new: str) -> None:
         """Rename a file or directory atomically."""
-        moved, replaced = self.find(old), self.lookup(new)
+        moved, replaced = self.lookup_or_raise(old), self.lookup(new)
         if isinstance(replaced, Directory) and replaced.entries:
             raise _os_error(errno.ENOTEMPTY, new)
-        self._change_entries(self._entry(new, moved), self._entry(old, None))
+        self._change_entries(
+            self._make_directory_entry(new, moved), self._make_directory_entry(old, None)
+        )
         # Like ext4 by default, write the data of a file before it replaces another one.
         if replaced is not None and isinstance(moved, Inode):
-            moved.undo.clear()
+            moved.unsynced_undo_log.clear()
 
     # --- contents ---------------------------------------------------------------------------------
 
     def write(self, inode: Inode, offset: int, data: bytes) -> int:
         """Write to a file, and return the number of bytes written."""
-        self._begin_change()
+        self._apply_faults_before_change()
         size = len(inode.data)
         if self.is_full and offset + len(data) > size:
             if self._had_short_write or len(data) < 2:
                 raise _os_error(errno.ENOSPC)
             self._had_short_write = True
             data = data[: self._rng.randrange(1, len(data))]
-        inode.undo.append((offset, bytes(inode.data[offset : offset + len(data)]), size))
+        inode.unsynced_undo_log.append(
+            (offset, bytes(inode.data[offset : offset + len(data)]), size)
+        )
         inode.data.extend(bytes(max(0, offset - size)))
         inode.data[offset : offset + len(data)] = data
         return len(data)
 
     def truncate(self, inode: Inode, size: int) -> None:
         """Shorten a file."""
-        self._begin_change()
-        inode.undo.append((size, bytes(inode.data[size:]), len(inode.data)))
+        self._apply_faults_before_change()
+        inode.unsynced_undo_log.append((size, bytes(inode.data[size:]), len(inode.data)))
         del inode.data[size:]
 
     def sync(self, target: Inode | Directory) -> None:
         """Make the contents of a file, or the entries of a directory, durable."""
-        self._begin_change()
+        self._apply_faults_before_change()
         if isinstance(target, Inode):
-            target.undo.clear()
+            target.unsynced_undo_log.clear()
             return
         # A rename between two directories also commits the earlier changes of the other one.
         synced, unsynced = [target], []
-        for change in reversed(self._undo_log):
+        for change in reversed(self._directory_undo_log):
             directories = [entry.directory for entry in change]
             if any(directory in synced for directory in directories):
                 synced += directories
             else:
                 unsynced.append(change)
-        self._undo_log = unsynced[::-1]
+        self._directory_undo_log = unsynced[::-1]
 
 
 def absolute(path: str) -> str:

@@ -30,7 +30,7 @@ class File:
         disk = calling_process().host.disk
         if flags & os.O_CREAT and (flags & os.O_EXCL or disk.lookup(path) is None):
             disk.link(path, Inode())
-        target = disk.find(path)
+        target = disk.lookup_or_raise(path)
         if flags & os.O_TRUNC and isinstance(target, Inode) and target.data:
             disk.truncate(target, 0)
         return cls(target, flags)
@@ -71,7 +71,7 @@ class File:
         self._process.files.pop(self.descriptor, None)
 
 
-class Reader(io.BytesIO):
+class BinaryFileReader(io.BytesIO):
     """The result of `open_for_reading`."""
 
     def __init__(self, file: File) -> None:
@@ -87,7 +87,7 @@ class Reader(io.BytesIO):
         super().close()
 
 
-class Watcher(Protocol):
+class FileEventWatcher(Protocol):
     """Waits for events on files."""
 
     def on_file_change(self, file: "Pollable") -> None:
@@ -103,14 +103,14 @@ class Pollable:
     def __init__(self, process: Process) -> None:
         self.process = process
         self.descriptor = process.add_file(self)
-        self.watchers: list[Watcher] = []
+        self.watchers: list[FileEventWatcher] = []
         #: The trio tasks that wait for this file, by event mask.
-        self.waiters: dict[int, Any] = {}
+        self.waiting_tasks: dict[int, Any] = {}
 
     def fileno(self) -> int:
         return self.descriptor
 
-    def events(self) -> int:
+    def pending_event_mask(self) -> int:
         """Return the mask of the events that are pending."""
         raise NotImplementedError
 
@@ -118,8 +118,8 @@ class Pollable:
         """Wake everything that waits for this file."""
         for watcher in self.watchers:
             watcher.on_file_change(self)
-        if self.waiters:
-            self.process.changed.append(self)
+        if self.waiting_tasks:
+            self.process.changed_files.append(self)
             self.process.wake()
 
     def close(self) -> None:
@@ -130,28 +130,28 @@ class Pollable:
             self.descriptor = -1
 
 
-class Pipe(Pollable):
+class WakeupPipe(Pollable):
     """The reading end of a pipe that only carries wakeups, so the bytes are just counted."""
 
-    size = 0
+    unread_bytes = 0
 
-    def events(self) -> int:
-        return READABLE if self.size else 0
+    def pending_event_mask(self) -> int:
+        return READABLE if self.unread_bytes else 0
 
     def read(self, size: int) -> bytes:
-        self.size -= size
+        self.unread_bytes -= size
         return b"!" * size
 
 
 class PipeWriter:
-    """The writing end of a `Pipe`."""
+    """The writing end of a `WakeupPipe`."""
 
-    def __init__(self, pipe: Pipe) -> None:
+    def __init__(self, pipe: WakeupPipe) -> None:
         self._pipe = pipe
         self.descriptor = pipe.process.add_file(self)
 
     def write(self, data: bytes) -> int:
-        self._pipe.size += len(data)
+        self._pipe.unread_bytes += len(data)
         self._pipe.notify()
         return len(data)
 

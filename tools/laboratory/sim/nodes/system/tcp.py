@@ -28,9 +28,9 @@ class Socket(Pollable):
     def __init__(self, process: Process) -> None:
         super().__init__(process)
         self._world, self._host = process.world, process.host
-        self._boot_count = process.host.boot_count
+        self._host_boot_count = process.host.boot_count
         self._ip, self._port = process.host.ip, 0
-        self.remote: Address = ("", 0)
+        self.remote_address: Address = ("", 0)
         self._peer: Socket | None = None
         #: The connections that wait for `accept`; None unless the socket is listening.
         self._backlog: deque[Socket] | None = None
@@ -42,7 +42,7 @@ class Socket(Pollable):
         #: The segments in transit, with their times of arrival.
         self._outbox: deque[tuple[float, bytes | None]] = deque()
         self._outbox_bytes = 0
-        self._is_sending = self._resets_on_close = False
+        self._is_transmit_scheduled = self._resets_on_close = False
         self._backoff_s = _DATA_BACKOFF_RANGE_S[0]
         #: Called with the peer's data at the moment it is sent, before it travels.
         self.on_peer_send: Callable[[bytes], None] | None = None
@@ -50,9 +50,9 @@ class Socket(Pollable):
     @property
     def is_on_bus(self) -> bool:
         """Whether this is a connection of the cluster bus."""
-        return BUS_PORT in (self._port, self.remote[1])
+        return BUS_PORT in (self._port, self.remote_address[1])
 
-    def events(self) -> int:
+    def pending_event_mask(self) -> int:
         if self._backlog is not None:
             return READABLE if self._backlog else 0
         if self.error_number:
@@ -79,20 +79,20 @@ class Socket(Pollable):
     def getpeername(self) -> Address:
         if self.error_number or not self.is_established:
             raise os_error(errno.ENOTCONN)
-        return self.remote
+        return self.remote_address
 
     def _latency(self) -> float:
-        world, remote_ip = self._world, self.remote[0]
+        world, remote_ip = self._world, self.remote_address[0]
         held_until = (
             world.packets_held_until.get((self._ip, remote_ip, self.is_on_bus), 0)
             if world.packets_held_until
             else 0
         )
-        return world.latency(self._ip, remote_ip) + max(0.0, held_until - world.now)
+        return world.random_latency_s(self._ip, remote_ip) + max(0.0, held_until - world.now)
 
     def _firewall_rules(self) -> tuple[FirewallRule | None, FirewallRule | None]:
         """Return the firewall rules for the way to the peer, and for the way back."""
-        ours, theirs, rules = self._ip, self.remote[0], self._world.rules
+        ours, theirs, rules = self._ip, self.remote_address[0], self._world.firewall_rules
         target = self._world.hosts.get(theirs)
         if target is None or not target.is_powered_on:
             return "drop", "drop"
@@ -120,7 +120,7 @@ class Socket(Pollable):
         """Send a SYN. The socket becomes writable when the connection is established or fails."""
         self._host.last_port += 1
         self._port = self._host.last_port
-        self.remote = self._ip if address[0].startswith("127.") else address[0], address[1]
+        self.remote_address = self._ip if address[0].startswith("127.") else address[0], address[1]
         self._world.call_at(
             self.process.now() + self._latency(), self._on_syn, _SYN_BACKOFF_RANGE_S[0]
         )
@@ -137,15 +137,17 @@ class Socket(Pollable):
             else:
                 world.call_at(world.now + backoff_s, self._on_syn, backoff_s * 2)
             return
-        answered_at = world.now + world.latency(self.remote[0], self._ip)
+        answered_at = world.now + world.random_latency_s(self.remote_address[0], self._ip)
         listener = (
-            None if outbound_rule else world.hosts[self.remote[0]].listeners.get(self.remote[1])
+            None
+            if outbound_rule
+            else world.hosts[self.remote_address[0]].listeners.get(self.remote_address[1])
         )
         if listener is None:
             world.call_at(answered_at, self._fail, errno.ECONNREFUSED)
             return
         peer = self._peer = Socket(listener.process)
-        peer._port, peer.remote, peer._peer = listener._port, self.getsockname(), self
+        peer._port, peer.remote_address, peer._peer = listener._port, self.getsockname(), self
         peer.is_established = True
         listener._backlog.append(peer)
         listener.notify()
@@ -220,17 +222,17 @@ class Socket(Pollable):
         when = self.process.now() + self._latency()
         self._outbox.append((when, segment))
         self._outbox_bytes += len(segment or b"")
-        if not self._is_sending:
-            self._is_sending = True
+        if not self._is_transmit_scheduled:
+            self._is_transmit_scheduled = True
             self._world.call_at(when, self._transmit)
 
     def _transmit(self) -> None:
         """Deliver the segments that are due, or schedule their retransmission."""
         world, peer = self._world, self._peer
-        if peer is None or not self._outbox or self._boot_count != self._host.boot_count:
+        if peer is None or not self._outbox or self._host_boot_count != self._host.boot_count:
             return
         outbound_rule, return_rule = self._firewall_rules()
-        is_unknown = peer.error_number or peer._boot_count != peer._host.boot_count
+        is_unknown = peer.error_number or peer._host_boot_count != peer._host.boot_count
         is_unwanted = is_unknown or (peer.descriptor < 0 and self._outbox[0][1])
         if not return_rule and (outbound_rule == "reject" or (not outbound_rule and is_unwanted)):
             world.call_at(world.now + self._latency(), self._fail, errno.ECONNRESET)
@@ -242,7 +244,10 @@ class Socket(Pollable):
             if return_rule == "reject":
                 peer._fail(errno.ECONNRESET)
             if not return_rule:
-                self._backoff_s, self._is_sending = _DATA_BACKOFF_RANGE_S[0], bool(self._outbox)
+                self._backoff_s, self._is_transmit_scheduled = (
+                    _DATA_BACKOFF_RANGE_S[0],
+                    bool(self._outbox),
+                )
                 if self._outbox:
                     world.call_at(self._outbox[0][0], self._transmit)
                 return
@@ -258,7 +263,7 @@ class Socket(Pollable):
             if segment is None:
                 peer._fail(errno.ECONNRESET)
                 continue
-            self._world.trace(segment)
+            self._world.add_to_fingerprint(segment)
             self._outbox_bytes -= len(segment)
             peer._inbox += segment
             peer._has_received_fin = segment == _FIN
@@ -268,6 +273,6 @@ class Socket(Pollable):
         if self._outbox:
             self._transmit()
             return
-        self._is_sending = False
+        self._is_transmit_scheduled = False
         if not any(self._firewall_rules()):
             self._backoff_s = _DATA_BACKOFF_RANGE_S[0]

@@ -19,11 +19,11 @@ from .files import READABLE, WRITABLE, Pollable
 from .tcp import Address, Socket
 from .world import Host, Process, calling_process, os_error
 
-_run: Final[Any] = import_module("trio._core._run")
+_trio_run_module: Final[Any] = import_module("trio._core._run")
 #: The exit code after an uncaught exception (EX_SOFTWARE).
 _CRASH_EXIT_CODE: Final = 70
 #: Dead processes are kept, because collecting one would run the `finally` blocks of its tasks.
-_processes: Final[list[Process]] = []
+_kept_alive_processes: Final[list[Process]] = []
 
 
 class TrioProcess(Process):
@@ -31,21 +31,23 @@ class TrioProcess(Process):
 
     def __init__(self, host: Host, main: Callable[[], Awaitable[int]]) -> None:
         super().__init__(host)
-        _processes.append(self)
-        self.signals: trio.MemorySendChannel[int] | None = None
+        _kept_alive_processes.append(self)
+        self.signal_channel: trio.MemorySendChannel[int] | None = None
         self._clock_offset_s = host.rng.random()
         #: When the next step is scheduled; negative during a step.
         self._next_step_at_s: float | None = None
-        self._runner = _run.Runner(
+        self._runner = _trio_run_module.Runner(
             clock=self,
-            instruments=_run.Instruments([]),
+            instruments=_trio_run_module.Instruments([]),
             io_manager=self,
-            ki_manager=_run.KIManager(),
+            ki_manager=_trio_run_module.KIManager(),
             strict_exception_groups=True,
             system_context=contextvars.Context(),
             entry_queue=SimpleNamespace(task=trio.sleep_forever),
         )
-        self._loop = _run.unrolled_run(self._runner, self._main, (main,), True)
+        self._run_loop_generator = _trio_run_module.unrolled_run(
+            self._runner, self._main, (main,), True
+        )
         self._io_events: tuple[()] | None = None
         self.wake()
 
@@ -62,36 +64,36 @@ class TrioProcess(Process):
 
     def send_signal(self, number: int) -> None:
         """Deliver a signal. Until the process handles signals, any signal kills it."""
-        signals = self.signals
+        signals = self.signal_channel
         if signals is None:
             self.kill()
         else:
-            self.enter(lambda: signals.send_nowait(number))
+            self.run_in_process(lambda: signals.send_nowait(number))
 
     def wake(self, when: float = 0.0) -> None:
-        when = max(when, self.time, self.world.now)
+        when = max(when, self.local_time_s, self.world.now)
         if self._next_step_at_s is None or when < self._next_step_at_s:
             self._next_step_at_s = when
-            self.world.call_at(when, self._on_due, when)
+            self.world.call_at(when, self._on_step_due, when)
 
-    def _on_due(self, when: float) -> None:
+    def _on_step_due(self, when: float) -> None:
         if when == self._next_step_at_s:
-            self.enter(self._step)
+            self.run_in_process(self._step)
 
-    def enter(self, function: Callable[[], object]) -> None:
-        _run.GLOBAL_RUN_CONTEXT.runner = self._runner
+    def run_in_process(self, function: Callable[[], object]) -> None:
+        _trio_run_module.GLOBAL_RUN_CONTEXT.runner = self._runner
         try:
             super().enter(function)
         finally:
-            _run.GLOBAL_RUN_CONTEXT.__dict__.clear()
+            _trio_run_module.GLOBAL_RUN_CONTEXT.__dict__.clear()
         if self._runner.runq:
             self.wake()
 
     def _step(self) -> None:
         self._next_step_at_s = -1.0
-        pause_s = self._loop.send(self._io_events)
+        pause_s = self._run_loop_generator.send(self._io_events)
         self._next_step_at_s, self._io_events = None, ()
-        self.wake(self.time + (0 if self.changed else pause_s))
+        self.wake(self.local_time_s + (0 if self.changed_files else pause_s))
         self.world.on_step(self)
 
     # --- trio.abc.Clock ---------------------------------------------------------------------------
@@ -108,9 +110,9 @@ class TrioProcess(Process):
     # --- the I/O manager --------------------------------------------------------------------------
 
     def process_events(self, events: object) -> None:
-        if not self.changed:
+        if not self.changed_files:
             return
-        changed, self.changed = self.changed, []
+        changed, self.changed_files = self.changed_files, []
         for file in changed:
             if file.waiters:
                 pending = file.events()
@@ -118,29 +120,29 @@ class TrioProcess(Process):
                     self._runner.reschedule(file.waiters.pop(mask))
 
     async def wait_readable(self, file: Pollable | int) -> None:
-        await self._wait(file, READABLE)
+        await self._wait_for_file_event(file, READABLE)
 
     async def wait_writable(self, file: Pollable | int) -> None:
-        await self._wait(file, WRITABLE)
+        await self._wait_for_file_event(file, WRITABLE)
 
-    async def _wait(self, target: Pollable | int, mask: int) -> None:
+    async def _wait_for_file_event(self, target: Pollable | int, mask: int) -> None:
         file: Pollable = self.file(target) if isinstance(target, int) else target
-        if mask in file.waiters:
+        if mask in file.waiting_tasks:
             raise trio.BusyResourceError
-        file.waiters[mask] = trio.lowlevel.current_task()
-        if file.events() & mask:
-            self.changed.append(file)
+        file.waiting_tasks[mask] = trio.lowlevel.current_task()
+        if file.pending_event_mask() & mask:
+            self.changed_files.append(file)
 
         def abort(_: object) -> trio.lowlevel.Abort:
-            del file.waiters[mask]
+            del file.waiting_tasks[mask]
             return trio.lowlevel.Abort.SUCCEEDED
 
         await trio.lowlevel.wait_task_rescheduled(abort)
 
     def notify_closing(self, file: Pollable) -> None:
-        while file.waiters:
-            _, task = file.waiters.popitem()
-            self._runner.reschedule(task, _run.Error(trio.ClosedResourceError()))
+        while file.waiting_tasks:
+            _, task = file.waiting_tasks.popitem()
+            self._runner.reschedule(task, _trio_run_module.Error(trio.ClosedResourceError()))
 
 
 # trio's streams only accept instances of SocketType, but they use few of its methods.
@@ -159,14 +161,14 @@ class _TrioSocket(_SocketType):  # type: ignore[misc]
             setattr(self, name, getattr(inner, name))
 
     def is_readable(self) -> bool:
-        return bool(self._inner.events() & READABLE)
+        return bool(self._inner.pending_event_mask() & READABLE)
 
     def close(self) -> None:
         if self._inner.descriptor >= 0:
             trio.lowlevel.notify_closing(self._inner)
             self._inner.close()
 
-    async def _when_ready(
+    async def _call_when_ready(
         self, wait: Callable[[Socket], Awaitable[None]], call: Callable[..., Any], *arguments: Any
     ) -> Any:
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -185,14 +187,14 @@ class _TrioSocket(_SocketType):  # type: ignore[misc]
             return result
 
     async def recv(self, size: int) -> Any:
-        return await self._when_ready(trio.lowlevel.wait_readable, self._inner.recv, size)
+        return await self._call_when_ready(trio.lowlevel.wait_readable, self._inner.recv, size)
 
     async def send(self, data: bytes) -> Any:
-        return await self._when_ready(trio.lowlevel.wait_writable, self._inner.send, data)
+        return await self._call_when_ready(trio.lowlevel.wait_writable, self._inner.send, data)
 
     async def accept(self) -> tuple["_TrioSocket", Address]:
-        accepted = await self._when_ready(trio.lowlevel.wait_readable, self._inner.accept)
-        return _TrioSocket(accepted), accepted.remote
+        accepted = await self._call_when_ready(trio.lowlevel.wait_readable, self._inner.accept)
+        return _TrioSocket(accepted), accepted.remote_address
 
     async def connect(self, address: Address) -> None:
         self._inner.start_connecting(address)
@@ -204,7 +206,7 @@ class _TrioSocket(_SocketType):  # type: ignore[misc]
 def getaddrinfo(host: str | bytes, port: int | None, *hints: int, **more: int) -> list[Any]:
     """Resolve a name in the simulated DNS zone."""
     name = host.decode() if isinstance(host, bytes) else host
-    ips = [name] if name[0].isdigit() else calling_process().world.names.get(name)
+    ips = [name] if name[0].isdigit() else calling_process().world.dns_records.get(name)
     if not ips:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
     return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (ip, port or 0)) for ip in ips]
@@ -218,7 +220,7 @@ async def _resolve(host: str, port: int | None, *hints: int, **more: int) -> lis
 def patch_trio() -> None:
     """Make trio's scheduling repeatable, and replace its sockets."""
     streams = import_module("trio._highlevel_open_tcp_stream")
-    vars(_run).update(_ALLOW_DETERMINISTIC_SCHEDULING=True)
+    vars(_trio_run_module).update(_ALLOW_DETERMINISTIC_SCHEDULING=True)
     vars(trio.socket).update(from_stdlib_socket=_TrioSocket, getaddrinfo=_resolve)
     vars(streams).update(
         getaddrinfo=_resolve, socket=lambda *_: _TrioSocket(Socket(calling_process()))
@@ -227,4 +229,4 @@ def patch_trio() -> None:
 
 def seed_trio(seed: int) -> None:
     """Seed the random order in which trio runs tasks."""
-    _run._r.seed(seed)
+    _trio_run_module._r.seed(seed)

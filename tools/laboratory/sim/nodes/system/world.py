@@ -17,7 +17,7 @@ from typing import Any, Final, Literal
 from .disk import Disk
 
 #: The Unix time at which every simulation starts.
-EPOCH_S: Final = 1_800_000_000
+START_UNIX_TIME_S: Final = 1_800_000_000
 #: How long a job waits for its thread on average, and how long it then takes.
 THREAD_DELAY_S: Final = 0.001
 
@@ -25,7 +25,7 @@ THREAD_DELAY_S: Final = 0.001
 FirewallRule = Literal["drop", "reject"]
 
 
-class Killed(BaseException):
+class ProcessKilled(BaseException):
     """Stops the running process in the middle of a step."""
 
 
@@ -43,10 +43,10 @@ class World:
         self.now = 0.0
         self.hosts: dict[str, Host] = {}
         #: The DNS zone.
-        self.names: dict[str, list[str]] = {}
+        self.dns_records: dict[str, list[str]] = {}
         #: Firewall rules and additional one-way latencies, by source and destination address.
-        self.rules: dict[tuple[str, str], FirewallRule] = {}
-        self.delays: dict[tuple[str, str], float] = {}
+        self.firewall_rules: dict[tuple[str, str], FirewallRule] = {}
+        self.extra_latencies_s: dict[tuple[str, str], float] = {}
         #: Until when packets are held back, by source, destination, and whether they're on the bus.
         self.packets_held_until: dict[tuple[str, str, bool], float] = {}
         self.latency_s = 0.0002
@@ -55,18 +55,18 @@ class World:
         self.log: list[str] = []
         #: Exceptions that terminated a process, with the name of its host.
         self.crashes: list[tuple[str, BaseException]] = []
-        self._events: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
+        self._event_heap: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._event_count = 0
         self._fingerprint_hash = hashlib.sha256()
 
     def call_at(self, when: float, function: Callable[..., object], *arguments: Any) -> None:
         """Schedule a call."""
         self._event_count += 1
-        heapq.heappush(self._events, (when, self._event_count, function, arguments))
+        heapq.heappush(self._event_heap, (when, self._event_count, function, arguments))
 
     def run(self, seconds: float, until: Callable[[], object] | None = None) -> bool:
         """Advance the time, and return True if `until`, checked after each event, stopped it."""
-        end, events = self.now + seconds, self._events
+        end, events = self.now + seconds, self._event_heap
         while not (until and until()):
             if not events or events[0][0] > end:
                 self.now = end
@@ -77,7 +77,7 @@ class World:
             function(*arguments)
         return True
 
-    def trace(self, data: bytes) -> None:
+    def add_to_fingerprint(self, data: bytes) -> None:
         """Add data and the current time to the fingerprint of the run."""
         self._fingerprint_hash.update(self.now.hex().encode())
         self._fingerprint_hash.update(data)
@@ -90,12 +90,16 @@ class World:
     def log_line(self, source: str, text: str, when: float | None = None) -> None:
         """Add a line to the merged log."""
         line = f"{self.now if when is None else when:9.3f} {source:4} {text}"
-        self.trace(line.encode())
+        self.add_to_fingerprint(line.encode())
         self.log.append(line)
 
-    def latency(self, source: str, destination: str) -> float:
+    def random_latency_s(self, source: str, destination: str) -> float:
         """Draw the time that a packet takes between two addresses."""
-        extra_s = self.delays.get((source, destination), 0.0) if self.delays else 0.0
+        extra_s = (
+            self.extra_latencies_s.get((source, destination), 0.0)
+            if self.extra_latencies_s
+            else 0.0
+        )
         return extra_s + self.latency_s * (0.5 + self.rng.expovariate(2))
 
     def on_step(self, process: "Process") -> None:
@@ -118,8 +122,8 @@ class Host:
         self.listeners: dict[int, Any] = {}
         self.last_port, self.last_pid = 32768, 100
         #: The monotonic clock and the wall clock, relative to the time of the world.
-        self.uptime_s = self.rng.uniform(100, 10_000)
-        self.clock_offset_s = 0.0
+        self.monotonic_offset_s = self.rng.uniform(100, 10_000)
+        self.wall_clock_offset_s = 0.0
         self.thread_delay_s = THREAD_DELAY_S
         world.hosts[ip] = self
 
@@ -134,28 +138,30 @@ class Process:
         self.host, self.world = host, host.world
         host.last_pid += 1
         self.pid = host.last_pid
-        self.time = host.world.now
+        self.local_time_s = host.world.now
         self.files: dict[int, Any] = {}
         #: Files that a task waits for, and whose state has changed since the last step.
-        self.changed: list[Any] = []
+        self.changed_files: list[Any] = []
         self.is_alive, self.is_paused = True, False
         self.exit_code: int | None = None
         #: Whether the code that is running stands in for a background thread.
         self.is_in_thread = False
-        self._postponed: list[Callable[[], object]] = []
-        self._clock_cost_s = host.rng.choice([2e-6, 5e-6, 20e-6])
+        self._calls_held_by_pause: list[Callable[[], object]] = []
+        self._clock_read_cost_s = host.rng.choice([2e-6, 5e-6, 20e-6])
 
     def now(self) -> float:
         """Return the local time, which advances with every call."""
-        time, world_time = self.time, self.world.now
-        self.time = time = (time if time > world_time else world_time) + self._clock_cost_s
+        time, world_time = self.local_time_s, self.world.now
+        self.local_time_s = time = (
+            time if time > world_time else world_time
+        ) + self._clock_read_cost_s
         return time
 
     def block(self, seconds: float) -> None:
         """Spend time without handling any events."""
-        self.time = self.now() + seconds
+        self.local_time_s = self.now() + seconds
 
-    def thread_delay(self) -> float:
+    def random_thread_delay_s(self) -> float:
         """Draw the time that a background thread takes to start a job, or to report its result."""
         return self.host.rng.expovariate(1 / self.host.thread_delay_s)
 
@@ -175,23 +181,23 @@ class Process:
 
     def call_later(self, seconds: float, function: Callable[[], object]) -> None:
         """Schedule a call in this process. It is dropped if the process is dead by then."""
-        self.world.call_at(self.now() + seconds, self.enter, function)
+        self.world.call_at(self.now() + seconds, self.run_in_process, function)
 
-    def enter(self, function: Callable[[], object]) -> None:
+    def run_in_process(self, function: Callable[[], object]) -> None:
         """Call a function in this process; if the process is paused, as soon as it resumes."""
         if self.is_paused:
-            self._postponed.append(function)
+            self._calls_held_by_pause.append(function)
         elif self.is_alive:
             CurrentProcess.process = self
-            with suppress(Killed):
+            with suppress(ProcessKilled):
                 function()
 
     def resume(self) -> None:
         """Continue after a pause, as SIGCONT does."""
         self.is_paused = False
-        postponed, self._postponed = self._postponed, []
+        postponed, self._calls_held_by_pause = self._calls_held_by_pause, []
         for function in postponed:
-            self.enter(function)
+            self.run_in_process(function)
 
     def wake(self) -> None:
         """React to a change of a file that the process waits for."""
@@ -207,7 +213,7 @@ class Process:
     def exit(self, code: int) -> None:
         """Terminate the process from the inside."""
         self.exit_code = code
-        self.world.log_line(self.host.name, f"== exited with code {code}", self.time)
+        self.world.log_line(self.host.name, f"== exited with code {code}", self.local_time_s)
         self.kill()
 
 
@@ -220,5 +226,5 @@ class CurrentProcess:
 def calling_process() -> Process:
     """Return the process that is making a system call, or stop it if it has been killed."""
     if not CurrentProcess.process.is_alive:
-        raise Killed
+        raise ProcessKilled
     return CurrentProcess.process

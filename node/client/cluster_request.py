@@ -64,7 +64,7 @@ class Send:
 
     address: Address
     commands: Sequence[Command]
-    pause_ms: int = 0
+    delay_ms: int = 0
     is_asking: bool = False
 
 
@@ -83,7 +83,7 @@ class ConnectionLost:
 
 
 class ClusterRequest:
-    """A group of commands for one slot. `step` holds the caller's next action."""
+    """A group of commands for one slot. `next_step` holds the caller's next action."""
 
     def __init__(
         self,
@@ -104,9 +104,9 @@ class ClusterRequest:
         self._commands = commands
         self._is_idempotent = is_idempotent
         self._redirect_count = 0
-        self.step: Send | Done | ConnectionLost = Send(topology.owner(slot), commands)
+        self.next_step: Send | Done | ConnectionLost = Send(topology.owner(slot), commands)
 
-    def answered(self, replies: list[Reply], *, is_last: bool = False) -> None:
+    def on_replies(self, replies: list[Reply], *, is_last: bool = False) -> None:
         """Process the replies to all commands. If `is_last` is set, accept them without
         retrying.
         """
@@ -117,39 +117,41 @@ class ClusterRequest:
         for text in errors if not is_last else ():
             redirect = parse_redirect(text, sent.address[0])
             if redirect is not None:
-                self.step = self._follow_redirect(redirect)
+                self.next_step = self._follow_redirect(redirect)
                 return
             if self.retries_only_redirects:
                 continue
             if text.startswith(_RETRY_OTHER_NODE_ERRORS):
                 self._topology.deprioritize(sent.address)
-                self.step = Send(self._topology.owner(self.slot), self._commands, _RETRY_DELAY_MS)
+                self.next_step = Send(
+                    self._topology.owner(self.slot), self._commands, _RETRY_DELAY_MS
+                )
                 return
             if text.startswith(_RETRY_SAME_NODE_ERRORS):
-                self.step = Send(sent.address, sent.commands, _RETRY_DELAY_MS, sent.is_asking)
+                self.next_step = Send(sent.address, sent.commands, _RETRY_DELAY_MS, sent.is_asking)
                 return
-        self.step = Done(replies)
+        self.next_step = Done(replies)
 
-    def failed(self, *, was_sent: bool) -> None:
+    def on_connection_failed(self, *, was_sent: bool) -> None:
         """Report that the node was unreachable, or that the connection broke before it replied."""
         sent = self._current_send_step()
         self._topology.deprioritize(sent.address)
         if was_sent and not self._is_idempotent:
-            self.step = ConnectionLost(sent.address)
+            self.next_step = ConnectionLost(sent.address)
         else:
-            self.step = Send(self._topology.owner(self.slot), self._commands, _RETRY_DELAY_MS)
+            self.next_step = Send(self._topology.owner(self.slot), self._commands, _RETRY_DELAY_MS)
 
     def _current_send_step(self) -> Send:
-        if not isinstance(self.step, Send):
+        if not isinstance(self.next_step, Send):
             raise RuntimeError("the exchange has already finished")
-        return self.step
+        return self.next_step
 
     def _follow_redirect(self, redirect: Redirect) -> Send:
         self._redirect_count += 1
         self.slot = redirect.slot
         pause_ms = _RETRY_DELAY_MS if self._redirect_count > _REDIRECTS_WITHOUT_DELAY_MAX else 0
         if not redirect.is_ask:
-            self._topology.moved(redirect.slot, redirect.address)
+            self._topology.record_moved_redirect(redirect.slot, redirect.address)
             return Send(redirect.address, self._commands, pause_ms)
         asking: list[Command] = [["ASKING"], *self._commands]
         if not self._is_transaction:
@@ -162,26 +164,26 @@ class ClusterRequest:
         return self._commands[0][0] in ("MULTI", b"MULTI")
 
 
-def group_by_address(exchanges: Iterable[ClusterRequest]) -> dict[Address, list[ClusterRequest]]:
+def group_by_address(requests: Iterable[ClusterRequest]) -> dict[Address, list[ClusterRequest]]:
     """Group the exchanges that have commands to send by destination, preserving their order."""
     found: dict[Address, list[ClusterRequest]] = {}
-    for exchange in exchanges:
-        if isinstance(exchange.step, Send):
-            found.setdefault(exchange.step.address, []).append(exchange)
+    for exchange in requests:
+        if isinstance(exchange.next_step, Send):
+            found.setdefault(exchange.next_step.address, []).append(exchange)
     return found
 
 
-def distribute_replies(exchanges: Sequence[ClusterRequest], replies: list[Reply]) -> None:
+def distribute_replies(requests: Sequence[ClusterRequest], replies: list[Reply]) -> None:
     """Distribute the replies to a pipeline among the exchanges that were sent in it.
 
     An exchange isn't retried if a later one for the same slot has completed, because that would
     reorder them.
     """
     completed_slots = set()
-    for exchange in reversed(exchanges):
-        assert isinstance(exchange.step, Send)
-        count = len(exchange.step.commands)
+    for exchange in reversed(requests):
+        assert isinstance(exchange.next_step, Send)
+        count = len(exchange.next_step.commands)
         replies, own_replies = replies[:-count], replies[-count:]
-        exchange.answered(own_replies, is_last=exchange.slot in completed_slots)
-        if isinstance(exchange.step, Done):
+        exchange.on_replies(own_replies, is_last=exchange.slot in completed_slots)
+        if isinstance(exchange.next_step, Done):
             completed_slots.add(exchange.slot)

@@ -1,13 +1,19 @@
 """The `ShardRules` for ordinary shards, whose primaries are elected on the bus."""
 
-from .copies import (
-    maybe_blocked_by_missing_nodes,
-    maybe_node_with_newest_data,
-    maybe_waiting_for_restarted_primary,
-)
 from .layout import Layout, Shard, is_provably_gone, may_return_with_data
-from .shape import Member, Plan, PlanState, Presence, StepKind
-from .steps import NO_FAILOVER_TEXT, CandidatePlans, format_node_names, plan_shard_change, plan_step
+from .newest_data import (
+    maybe_missing_nodes_block_plan,
+    maybe_node_with_newest_data,
+    maybe_restarted_primary_wait_plan,
+)
+from .shape import Member, NodeAvailability, Plan, PlanState, StepKind
+from .steps import (
+    NO_FAILOVER_TEXT,
+    CandidatePlans,
+    format_node_names,
+    plan_move_node_to_shard,
+    plan_step,
+)
 
 elects_on_bus = True
 has_member_lists = False
@@ -21,17 +27,21 @@ def plan_succession(layout: Layout, shard: Shard) -> Plan:
         waiting = Plan(
             PlanState.WAITING, f"{format_node_names(absent)} may have the data of {lost.label}"
         )
-        return maybe_blocked_by_missing_nodes(layout, shard) or waiting
+        return maybe_missing_nodes_block_plan(layout, shard) or waiting
     successor = maybe_node_with_newest_data(shard.members)
     if successor is None:
         return _plan_slot_reassignment(layout, shard)
-    if (blocked := maybe_blocked_by_missing_nodes(layout, shard)) is not None:
+    if (blocked := maybe_missing_nodes_block_plan(layout, shard)) is not None:
         return blocked
     if not successor.report.may_be_promoted:
         text = f"{lost.label} is gone, and {successor.label} {NO_FAILOVER_TEXT}"
         return Plan(PlanState.BLOCKED, f"{text}; unset it, or use CLUSTER FAILOVER TAKEOVER")
     may_be_elected = successor.is_in_sync or successor.report.history
-    if may_be_elected and layout.has_majority and lost.presence is Presence.SILENT:
+    if (
+        may_be_elected
+        and layout.has_majority
+        and lost.availability is NodeAvailability.UNRESPONSIVE
+    ):
         return Plan(PlanState.WAITING, f"the replicas of {lost.label} are holding an election")
     if not is_provably_gone(layout, lost):
         text = f"{lost.label} is unreachable, and {successor.label} has not been elected"
@@ -51,8 +61,9 @@ def possible_data_holders(layout: Layout) -> list[Member]:
     return [
         node
         for node in layout.nodes_by_id.values()
-        if (not node.is_up or node.report.is_busy) and not is_provably_gone(layout, node)
-        if node.presence is not Presence.OVERDUE
+        if (not node.is_up or node.report.is_changing_slots_or_role)
+        and not is_provably_gone(layout, node)
+        if node.availability is not NodeAvailability.DUE_FOR_REPLACEMENT
         or (not node.slots and may_return_with_data(layout, node))
     ]
 
@@ -68,7 +79,7 @@ def _plan_slot_reassignment(layout: Layout, shard: Shard) -> Plan:
         )
     if holders := possible_data_holders(layout):
         text = f"{format_node_names(holders)} may have the data of {lost.label}"
-        if all(node.presence is Presence.OVERDUE for node in holders):
+        if all(node.availability is NodeAvailability.DUE_FOR_REPLACEMENT for node in holders):
             return Plan(PlanState.BLOCKED, f"{text}; start them, or use 'clustrio cluster forget'")
         return Plan(PlanState.WAITING, text)
     idle = [node for node in layout.present_nodes if not layout.is_in_shard_with_slots(node)]
@@ -77,7 +88,9 @@ def _plan_slot_reassignment(layout: Layout, shard: Shard) -> Plan:
             PlanState.BLOCKED,
             f"{format_node_names(idle_nodes_with_keys)} may have the data of {lost.label}",
         )
-    if objectors := [node for node in layout.present_nodes if not node.report.may_give_up]:
+    if objectors := [
+        node for node in layout.present_nodes if not node.report.may_give_up_lost_data
+    ]:
         return Plan(
             PlanState.BLOCKED,
             f"no running node has the data of {lost.label}; start a node of its shard with its "
@@ -101,9 +114,7 @@ def _plan_slot_reassignment(layout: Layout, shard: Shard) -> Plan:
 
 def outage_plan(layout: Layout, shard: Shard) -> Plan | None:
     """Return a plan if a shard is down because another copy may have newer data."""
-    return maybe_blocked_by_missing_nodes(layout, shard) or maybe_waiting_for_restarted_primary(
-        shard
-    )
+    return maybe_missing_nodes_block_plan(layout, shard) or maybe_restarted_primary_wait_plan(shard)
 
 
 def repair(layout: Layout) -> CandidatePlans:
@@ -117,6 +128,6 @@ def plan_leave_shard(
     """Return the step that takes a node out of its shard, optionally into another."""
     current_shard = layout.shard_of(node)
     assert current_shard is not None
-    return plan_shard_change(
+    return plan_move_node_to_shard(
         node, reason, new_primary, [current_shard.primary] if current_shard.primary.slots else []
     )

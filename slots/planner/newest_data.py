@@ -22,7 +22,7 @@ def maybe_node_with_newest_data(nodes: Iterable[Member]) -> Member | None:
             node.report.may_be_promoted,
             promotion_rank(history or ()),
             node.is_in_sync,
-            node.offset,
+            node.replication_offset,
         )
 
     return max(holders, key=merit, default=None)
@@ -37,11 +37,11 @@ def awaits_all_shard_nodes(layout: Layout, shard: Shard) -> bool:
     """Return whether `cluster-give-up never` keeps a shard down until all its nodes are back."""
     if not (layout.rules.elects_on_bus and shard.primary.slots):
         return False
-    is_strict = not all(node.report.may_give_up for node in shard.members)
+    is_strict = not all(node.report.may_give_up_lost_data for node in shard.members)
     return is_strict and not any(node.is_in_sync for node in shard.members)
 
 
-def maybe_blocked_by_missing_nodes(layout: Layout, shard: Shard) -> Plan | None:
+def maybe_missing_nodes_block_plan(layout: Layout, shard: Shard) -> Plan | None:
     """Return a blocked plan if a shard is waiting for silent nodes that may have newer data."""
     if not awaits_all_shard_nodes(layout, shard):
         return None
@@ -67,7 +67,7 @@ def maybe_blocked_by_missing_nodes(layout: Layout, shard: Shard) -> Plan | None:
     )
 
 
-def maybe_waiting_for_restarted_primary(shard: Shard) -> Plan | None:
+def maybe_restarted_primary_wait_plan(shard: Shard) -> Plan | None:
     """Return a waiting plan if a shard's primary has restarted, and may not serve yet."""
     primary = shard.primary
     if not (primary.slots and primary.is_up) or primary.is_in_sync:

@@ -32,8 +32,10 @@ def declare_container_command(
     def help_(session: Session, args: list[bytes], gate: Gate) -> bytes:
         """Lists the subcommands."""
         lines = [f"{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
-        for child_name, child in sorted(gate.commands[name.encode()].spec.subcommands.items()):
-            lines += (f"{child_name} {child.args}".rstrip(), f"    {child.summary}.")
+        for child_name, child in sorted(
+            gate.commands_by_original_name[name.encode()].spec.subcommands.items()
+        ):
+            lines += (f"{child_name} {child.args_syntax}".rstrip(), f"    {child.summary}.")
         return array([simple_string(line.encode()) for line in lines])
 
     handler = function or impossible

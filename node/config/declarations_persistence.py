@@ -6,31 +6,31 @@ from typing import Final
 
 from .directive import Declarations, Directive, Trait
 from .kinds import INT_MIN, LONG_MAX, FlagsKind, boolean, enum, integer, memory, string
-from .special_kinds import SaveKind, SavePoint
+from .special_kinds import SavePoint, SavePointsKind
 
 _IMMUTABLE: Final = Trait.IMMUTABLE
 _MIB: Final = 1024**2
 _SHUTDOWN_OPTIONS: Final = ("default", "save", "nosave", "now", "force", "safe", "failover")
 
 
-def _is_path(name: str) -> bool:
+def _has_path_separator(name: str) -> bool:
     return "/" in name or "\\" in name
 
 
 def _validate_dbfilename(name: str) -> str | None:
-    return "dbfilename can't be a path, just a filename" if _is_path(name) else None
+    return "dbfilename can't be a path, just a filename" if _has_path_separator(name) else None
 
 
 def _validate_appendfilename(name: str) -> str | None:
     if not name:
         return "appendfilename can't be empty"
-    return "appendfilename can't be a path, just a filename" if _is_path(name) else None
+    return "appendfilename can't be a path, just a filename" if _has_path_separator(name) else None
 
 
 def _validate_appenddirname(name: str) -> str | None:
     if not name:
         return "appenddirname can't be empty"
-    return "appenddirname can't be a path, just a dirname" if _is_path(name) else None
+    return "appenddirname can't be a path, just a dirname" if _has_path_separator(name) else None
 
 
 def _validate_shutdown_options(options: frozenset[str]) -> str | None:
@@ -45,7 +45,7 @@ class SnapshotDirectives(Declarations):
     section = "Snapshots"
 
     save = Directive(
-        SaveKind(),
+        SavePointsKind(),
         (SavePoint(3600, 1), SavePoint(300, 100), SavePoint(60, 10000)),
         "Save a snapshot after this many seconds if there were at least this many changes.",
     )

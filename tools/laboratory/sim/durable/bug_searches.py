@@ -6,7 +6,7 @@ from typing import Final
 from ..bug_searches import BugSearch
 
 #: Three members, a fast network and many requests.
-THREE_MEMBERS: Final[Mapping[str, object]] = {
+THREE_MEMBER_OPTIONS: Final[Mapping[str, object]] = {
     "sizes": (3,),
     "spares": 0,
     "latency_ms": 1,
@@ -21,54 +21,56 @@ THREE_MEMBERS: Final[Mapping[str, object]] = {
     "fault_length_ms": 2_000,
 }
 #: Two members and a witness.
-TWO_MEMBERS_WITH_WITNESS: Final[Mapping[str, object]] = {
-    **THREE_MEMBERS,
+WITNESS_OPTIONS: Final[Mapping[str, object]] = {
+    **THREE_MEMBER_OPTIONS,
     "sizes": (2,),
     "has_witness": True,
     "faults": ("kill", "isolate", "pair-partition", "pause"),
 }
 #: One fault at a time, after which the shard must respond again quickly.
-ONE_FAULT_AT_A_TIME: Final[Mapping[str, object]] = {"patience_ms": 3_000, "fault_length_ms": 4_000}
+SINGLE_FAULT_OPTIONS: Final[Mapping[str, object]] = {"patience_ms": 3_000, "fault_length_ms": 4_000}
 #: One graceful shutdown at a time, during which no request may block for long.
-ROLLING_RESTARTS: Final[Mapping[str, object]] = {
-    **TWO_MEMBERS_WITH_WITNESS,
+ROLLING_RESTART_OPTIONS: Final[Mapping[str, object]] = {
+    **WITNESS_OPTIONS,
     "faults": ("stop",),
     "patience_ms": 1_500,
     "fault_length_ms": 300,
     "wait_limit_ms": 100,
 }
 #: Clients rarely write, so a partitioned replica doesn't fall behind immediately.
-READ_HEAVY: Final[Mapping[str, object]] = {**THREE_MEMBERS, "write_share": 0.002}
+READ_HEAVY_OPTIONS: Final[Mapping[str, object]] = {**THREE_MEMBER_OPTIONS, "write_share": 0.002}
 #: Many writers, which leave long uncommitted log tails.
-WRITE_HEAVY: Final[Mapping[str, object]] = {
-    **THREE_MEMBERS,
+WRITE_HEAVY_OPTIONS: Final[Mapping[str, object]] = {
+    **THREE_MEMBER_OPTIONS,
     "client_count": 20,
     "pause_between_ms": 1_000,
     "write_share": 1.0,
 }
 
 #: Bugs too rare for random runs, and the story in `tests/data/durable` that detects each.
-STORY_BY_RARE_BUG: Final[Mapping[str, str]] = {
+SCENARIO_FILE_BY_RARE_BUG: Final[Mapping[str, str]] = {
     "commit_old_terms": "new_term",
     "read_before_new_term_commits": "new_term",
     "hand_over_to_stopping": "stop_two",
 }
 
-HUNTS: Final[Mapping[str, BugSearch]] = {
+BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
     "vote_without_comparing_logs": BugSearch("complete", 100),
     "compare_offsets_only": BugSearch(
-        "complete", 100, {**WRITE_HEAVY, "fault_length_ms": 1_000, "faults": ("isolate",)}
+        "complete", 100, {**WRITE_HEAVY_OPTIONS, "fault_length_ms": 1_000, "faults": ("isolate",)}
     ),
     "vote_twice": BugSearch("one", 100),
     "vote_with_incomplete_log": BugSearch(
-        "complete", 100, {**THREE_MEMBERS, "faults": ("power", "power", "kill", "isolate")}
+        "complete", 100, {**THREE_MEMBER_OPTIONS, "faults": ("power", "power", "kill", "isolate")}
     ),
-    "vote_during_promise": BugSearch("owner", 100, {**READ_HEAVY, "faults": ("pair-partition",)}),
+    "vote_during_promise": BugSearch(
+        "owner", 100, {**READ_HEAVY_OPTIONS, "faults": ("pair-partition",)}
+    ),
     "drop_promise_on_restart": BugSearch(
         "owner",
         100,
         {
-            **READ_HEAVY,
+            **READ_HEAVY_OPTIONS,
             "has_witness": False,
             "fault_interval_ms": 300,
             "faults": ("pair-partition", "restart", "restart"),
@@ -77,25 +79,35 @@ HUNTS: Final[Mapping[str, BugSearch]] = {
     "ack_after_vote": BugSearch(
         "complete",
         100,
-        {**THREE_MEMBERS, "clock_skew_ppm": 1_500_000, "write_share": 1.0, "faults": ("resign",)},
+        {
+            **THREE_MEMBER_OPTIONS,
+            "clock_skew_ppm": 1_500_000,
+            "write_share": 1.0,
+            "faults": ("resign",),
+        },
     ),
     "count_live_members": BugSearch("complete", 100),
     "ack_before_log_write": BugSearch(
         "complete",
         100,
-        {**THREE_MEMBERS, "faults": ("disk-latency", "disk-latency", "kill", "isolate")},
+        {**THREE_MEMBER_OPTIONS, "faults": ("disk-latency", "disk-latency", "kill", "isolate")},
     ),
     "keep_uncommitted_tail": BugSearch("same", 100),
     "delete_log_before_full_sync": BugSearch(
         "alive",
         100,
-        {**THREE_MEMBERS, "copy_ms": 3_000, "copy_share": 1.0, "faults": ("isolate", "kill")},
+        {
+            **THREE_MEMBER_OPTIONS,
+            "copy_ms": 3_000,
+            "copy_share": 1.0,
+            "faults": ("isolate", "kill"),
+        },
     ),
     "ignore_promises_during_full_sync": BugSearch(
         "alive",
         100,
         {
-            **THREE_MEMBERS,
+            **THREE_MEMBER_OPTIONS,
             "copy_ms": 3_000,
             "copy_share": 1.0,
             "leaves_one": True,
@@ -106,7 +118,7 @@ HUNTS: Final[Mapping[str, BugSearch]] = {
         "one",
         100,
         {
-            **THREE_MEMBERS,
+            **THREE_MEMBER_OPTIONS,
             "spares": 1,
             "fault_interval_ms": 300,
             "faults": ("membership", "isolate"),
@@ -116,51 +128,53 @@ HUNTS: Final[Mapping[str, BugSearch]] = {
         "owner",
         100,
         {
-            **READ_HEAVY,
+            **READ_HEAVY_OPTIONS,
             "fault_interval_ms": 300,
             "fault_length_ms": 600,
             "faults": ("isolate", "one-way", "pair-partition"),
         },
     ),
-    "check_lease_first": BugSearch("owner", 100, {**THREE_MEMBERS, "faults": ("pause",)}),
-    "answer_dirty_reads": BugSearch("fresh", 100, {**THREE_MEMBERS, "faults": ("isolate",)}),
+    "check_lease_first": BugSearch("owner", 100, {**THREE_MEMBER_OPTIONS, "faults": ("pause",)}),
+    "answer_dirty_reads": BugSearch("fresh", 100, {**THREE_MEMBER_OPTIONS, "faults": ("isolate",)}),
     "forget_held_replies": BugSearch("alive", 100),
     "never_step_down": BugSearch(
-        "alive", 100, {**THREE_MEMBERS, **ONE_FAULT_AT_A_TIME, "faults": ("one-way",)}
+        "alive", 100, {**THREE_MEMBER_OPTIONS, **SINGLE_FAULT_OPTIONS, "faults": ("one-way",)}
     ),
     "witness_forgets_leading_node": BugSearch("complete", 100),
-    "witness_votes_before_catch_up": BugSearch("complete", 100, TWO_MEMBERS_WITH_WITNESS),
+    "witness_votes_before_catch_up": BugSearch("complete", 100, WITNESS_OPTIONS),
     "never_wait_for_other_member": BugSearch(
-        "alive", 100, {**TWO_MEMBERS_WITH_WITNESS, **ONE_FAULT_AT_A_TIME, "faults": ("kill",)}
+        "alive", 100, {**WITNESS_OPTIONS, **SINGLE_FAULT_OPTIONS, "faults": ("kill",)}
     ),
-    "apply_stale_witness_updates": BugSearch(
-        "one", 100, {**TWO_MEMBERS_WITH_WITNESS, "jitter_ms": 100}
-    ),
+    "apply_stale_witness_updates": BugSearch("one", 100, {**WITNESS_OPTIONS, "jitter_ms": 100}),
     "witness_votes_for_removed_node": BugSearch(
         "complete",
         100,
-        {**TWO_MEMBERS_WITH_WITNESS, "spares": 1, "faults": ("kill", "membership", "membership")},
+        {**WITNESS_OPTIONS, "spares": 1, "faults": ("kill", "membership", "membership")},
     ),
     "skip_fsync_when_alone": BugSearch(
-        "alive", 100, {**TWO_MEMBERS_WITH_WITNESS, "faults": ("power", "isolate")}
+        "alive", 100, {**WITNESS_OPTIONS, "faults": ("power", "isolate")}
     ),
-    "stop_unannounced": BugSearch("prompt", 100, ROLLING_RESTARTS),
+    "stop_unannounced": BugSearch("prompt", 100, ROLLING_RESTART_OPTIONS),
     "wait_for_syncing_member": BugSearch(
-        "prompt", 100, {**ROLLING_RESTARTS, "copy_ms": 300, "copy_share": 1.0}
+        "prompt", 100, {**ROLLING_RESTART_OPTIONS, "copy_ms": 300, "copy_share": 1.0}
     ),
     "bypass_witness_on_stop": BugSearch(
         "complete",
         100,
-        {**TWO_MEMBERS_WITH_WITNESS, "faults": ("stop", "stop", "pair-partition", "kill")},
+        {**WITNESS_OPTIONS, "faults": ("stop", "stop", "pair-partition", "kill")},
     ),
     "notify_before_handover_commits": BugSearch(
         "owner",
         100,
-        {**THREE_MEMBERS, "sizes": (3, 2), "faults": ("move-slots", "isolate", "kill")},
+        {**THREE_MEMBER_OPTIONS, "sizes": (3, 2), "faults": ("move-slots", "isolate", "kill")},
     ),
     "apply_duplicate_handover": BugSearch(
         "alive",
         100,
-        {**THREE_MEMBERS, "sizes": (3, 2), "faults": ("move-slots", "move-slots", "isolate")},
+        {
+            **THREE_MEMBER_OPTIONS,
+            "sizes": (3, 2),
+            "faults": ("move-slots", "move-slots", "isolate"),
+        },
     ),
 }

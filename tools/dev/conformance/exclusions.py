@@ -15,13 +15,18 @@ EXCLUSIONS_PATH: Final = Path(__file__).with_name("left_out.toml")
 class Exclusions:
     """Unit patterns and test names to skip. A leading slash marks a regular expression."""
 
-    units: Mapping[str, str] = field(factory=dict)
+    reasons_by_unit_pattern: Mapping[str, str] = field(factory=dict)
     tests: Sequence[str] = ()
 
     def reason_for_unit(self, unit: str) -> str | None:
         """Return the reason for skipping a unit, or None if it should run."""
         return next(
-            (why for pattern, why in self.units.items() if fnmatchcase(unit, pattern)), None
+            (
+                why
+                for pattern, why in self.reasons_by_unit_pattern.items()
+                if fnmatchcase(unit, pattern)
+            ),
+            None,
         )
 
 

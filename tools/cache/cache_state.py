@@ -44,31 +44,31 @@ class BackgroundService(Protocol):
 class _LoopState:
     """The state of a cache in one event loop."""
 
-    connections: DeferredTaskSpawner
+    connection_tasks: DeferredTaskSpawner
     tasks: DeferredTaskSpawner
     store: Store
-    flights: InFlightLoads
+    in_flight_loads: InFlightLoads
     #: Whether the cache was opened with `async with`.
-    is_scoped: bool
+    is_opened_by_async_with: bool
     #: Shuts down the other parts in the correct order.
-    ends: AsyncExitStack = field(factory=AsyncExitStack)
+    exit_stack: AsyncExitStack = field(factory=AsyncExitStack)
     #: The objects of `LoopLocal`.
-    objects: dict[object, Any] = field(factory=dict)
+    loop_local_objects: dict[object, Any] = field(factory=dict)
 
-    async def enter(self, on_close: Callable[[], None]) -> None:
-        """Start the tasks, which run until `ends` is closed."""
-        connections = await self.ends.enter_async_context(anyio.create_task_group())
-        self.ends.callback(connections.cancel_scope.cancel)
-        self.ends.callback(self.store.close)
-        self.ends.callback(on_close)
+    async def start_task_groups(self, on_close: Callable[[], None]) -> None:
+        """Start the tasks, which run until `exit_stack` is closed."""
+        connections = await self.exit_stack.enter_async_context(anyio.create_task_group())
+        self.exit_stack.callback(connections.cancel_scope.cancel)
+        self.exit_stack.callback(self.store.close)
+        self.exit_stack.callback(on_close)
         # These tasks stop before the connections, which they may still need to release a lock.
-        tasks = await self.ends.enter_async_context(anyio.create_task_group())
-        self.ends.callback(tasks.cancel_scope.cancel)
-        self.connections.attach(connections)
+        tasks = await self.exit_stack.enter_async_context(anyio.create_task_group())
+        self.exit_stack.callback(tasks.cancel_scope.cancel)
+        self.connection_tasks.attach(connections)
         self.tasks.attach(tasks)
 
 
-class OpenCache:
+class CacheState:
     """The connections and background tasks of a cache, for each event loop that uses it."""
 
     def __init__(self, options: StoreOptions) -> None:
@@ -82,17 +82,17 @@ class OpenCache:
         """Open the cache. Connections are established on demand."""
         loop = current_loop()
         before = self._loop_states.get(loop)
-        if before is not None and before.is_scoped:
+        if before is not None and before.is_opened_by_async_with:
             raise CacheError("the cache is already open: open it only once, at program startup")
         # Calls that have already opened the cache may still be using their connections.
-        await self._create_loop_state(loop, is_scoped=True).enter(
+        await self._create_loop_state(loop, is_scoped=True).start_task_groups(
             partial(self._remove_loop_state, loop, before)
         )
 
     def _create_loop_state(self, loop: EventLoop, *, is_scoped: bool) -> _LoopState:
         for ended in filter(is_closed, list(self._loop_states)):
             if (left := self._loop_states.pop(ended, None)) is not None:
-                left.store.abandon()
+                left.store.discard_after_loop_end()
         connections, tasks = DeferredTaskSpawner(), DeferredTaskSpawner()
         store = Store(connections, self.options)
         state = _LoopState(connections, tasks, store, InFlightLoads(tasks, store), is_scoped)
@@ -103,8 +103,8 @@ class OpenCache:
 
     async def _run_until_loop_ends(self, loop: EventLoop, state: _LoopState) -> None:
         try:
-            async with state.ends:
-                await state.enter(partial(self._remove_loop_state, loop, None))
+            async with state.exit_stack:
+                await state.start_task_groups(partial(self._remove_loop_state, loop, None))
                 await anyio.sleep_forever()
         except Exception:
             LOG.exception("the cache stopped unexpectedly; the next call will reconnect")
@@ -116,7 +116,7 @@ class OpenCache:
         traceback: TracebackType | None,
     ) -> None:
         """Stop all background tasks."""
-        async with self._open().ends:
+        async with self._get_or_create_loop_state().exit_stack:
             # Only pass cancellation to the task groups. They would wrap other exceptions in a
             # group.
             if isinstance(error, anyio.get_cancelled_exc_class()):
@@ -131,7 +131,7 @@ class OpenCache:
             except Exception as failure:
                 LOG.warning("failed to flush pending work while closing the cache: %r", failure)
 
-    def serve(self, service: BackgroundService) -> None:
+    def register_service(self, service: BackgroundService) -> None:
         """Register a service to run whenever the cache is open."""
         self._services.append(service)
         for loop, state in list(self._loop_states.items()):
@@ -151,23 +151,25 @@ class OpenCache:
     def discard_after_fork(self) -> None:
         """Discard the connections inherited from the parent process after a fork."""
         while self._loop_states:
-            self._loop_states.popitem()[1].store.abandon()
+            self._loop_states.popitem()[1].store.discard_after_loop_end()
 
     @property
     def store(self) -> Store:
         """The interface to the servers."""
-        return self._open().store
+        return self._get_or_create_loop_state().store
 
     @property
-    def flights(self) -> InFlightLoads:
+    def in_flight_loads(self) -> InFlightLoads:
         """The loads in progress in this process."""
-        return self._open().flights
+        return self._get_or_create_loop_state().in_flight_loads
 
-    def start(self, function: Callable[[], Coroutine[object, object, None]]) -> None:
+    def start_background_task(
+        self, function: Callable[[], Coroutine[object, object, None]]
+    ) -> None:
         """Run a function in a background task. The function must not raise."""
-        self._open().tasks.start_soon(function)
+        self._get_or_create_loop_state().tasks.start_soon(function)
 
-    def _open(self) -> _LoopState:
+    def _get_or_create_loop_state(self) -> _LoopState:
         loop = current_loop()
         state = self._loop_states.get(loop)
         if state is None:
@@ -176,7 +178,7 @@ class OpenCache:
         return state
 
 
-_CACHES: Final = WeakSet[OpenCache]()
+_CACHES: Final = WeakSet[CacheState]()
 
 
 def _discard_caches_after_fork() -> None:
@@ -193,13 +195,13 @@ class LoopLocal(Generic[T]):
     After a fork, the old object could be stuck waiting for a task that only exists in the parent.
     """
 
-    def __init__(self, open_cache: OpenCache, make: Callable[[], T]) -> None:
-        self._open_cache = open_cache
+    def __init__(self, open_cache: CacheState, make: Callable[[], T]) -> None:
+        self._cache_state = open_cache
         self._factory = make
 
     def get(self) -> T:
         """Return the object, creating it on the first use since the cache was opened."""
-        objects = self._open_cache._open().objects
+        objects = self._cache_state._get_or_create_loop_state().loop_local_objects
         if self not in objects:
             objects[self] = self._factory()
         return cast("T", objects[self])

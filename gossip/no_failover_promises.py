@@ -76,12 +76,12 @@ def request_promises(turn: GossipTurn) -> None:
     state, request, now = turn.state, turn.state.promise_request, turn.now
     if not state.is_voter(state.myself):
         return
-    if not request.number:
-        if request.last_number == MAX_PROMISE_REQUEST_ID:
-            request.last_number = 0
+    if not request.pending_id:
+        if request.last_id == MAX_PROMISE_REQUEST_ID:
+            request.last_id = 0
             for node in state.nodes.values():
                 node.granted_promise_id = 0
-        request.number = request.last_number = request.last_number + 1
+        request.pending_id = request.last_id = request.last_id + 1
     elif now - request.requested_at < REQUEST_RETRY_MS:
         return
     request.requested_at = now
@@ -89,26 +89,26 @@ def request_promises(turn: GossipTurn) -> None:
     if len(voters) > MAX_VOTERS_TO_PING:
         return
     for voter in voters:
-        if voter is not state.myself and voter.granted_promise_id != request.number:
+        if voter is not state.myself and voter.granted_promise_id != request.pending_id:
             send_ping(turn, voter)
 
 
 def on_minority(state: ClusterState) -> None:
     """Invalidate earlier promises, even those still in flight, while in a minority."""
-    state.promise_request.number = 0
+    state.promise_request.pending_id = 0
     if state.promise_request.epoch_before_minority is None:
         state.promise_request.epoch_before_minority = state.current_epoch
 
 
 def on_serving_resumed(state: ClusterState) -> None:
     """Stop requesting promises, because this node is serving again."""
-    state.promise_request.number = 0
+    state.promise_request.pending_id = 0
     state.promise_request.epoch_before_minority = None
 
 
 def on_promise_reply(turn: GossipTurn, voter: Node, header: Header) -> None:
     """Record a voter's promise, if its reply contains one."""
-    request_id = turn.state.promise_request.number
+    request_id = turn.state.promise_request.pending_id
     if request_id and header.granted_promise_id == request_id:
         voter.granted_promise_id = request_id
         turn.must_check_health = True
@@ -117,10 +117,10 @@ def on_promise_reply(turn: GossipTurn, voter: Node, header: Header) -> None:
 def has_majority_of_promises(turn: GossipTurn) -> bool:
     """Return whether a majority has promised, with no election in the meantime."""
     state, request = turn.state, turn.state.promise_request
-    if not request.number or state.current_epoch != request.epoch_before_minority:
+    if not request.pending_id or state.current_epoch != request.epoch_before_minority:
         return False
     promised = sum(
-        voter is state.myself or voter.granted_promise_id == request.number
+        voter is state.myself or voter.granted_promise_id == request.pending_id
         for voter in state.voters.values()
     )
     return promised >= state.quorum
@@ -135,11 +135,12 @@ def on_promise_request(turn: GossipTurn, requester: Node, header: Header) -> int
     """
     if not header.promise_request_id or not _may_promise(turn, requester, header):
         return 0
-    if requester.promised_at is None or turn.now - requester.promised_at >= rejoin_delay_ms(
-        turn.config
+    if (
+        requester.no_failover_promised_at is None
+        or turn.now - requester.no_failover_promised_at >= rejoin_delay_ms(turn.config)
     ):
         turn.emit(events.PromiseGiven(requester.node_id))
-    requester.promised_at = turn.now
+    requester.no_failover_promised_at = turn.now
     return header.promise_request_id
 
 
@@ -154,34 +155,37 @@ def _may_promise(turn: GossipTurn, requester: Node, header: Header) -> bool:
 
 def may_have_voted_to_replace(owner: Node) -> bool:
     """Return whether this node may have voted to give the owner's slots to another node."""
-    return owner.voted_epoch > owner.config_epoch
+    return owner.voted_to_replace_epoch > owner.config_epoch
 
 
-def record_vote(turn: GossipTurn, claimed: int) -> None:
+def record_vote_to_replace(turn: GossipTurn, claimed: int) -> None:
     """Record a vote for a node that claims these slots."""
-    for owner in turn.state.owners.values():
+    for owner in turn.state.slot_owners.values():
         if owner.slot_mask & claimed:
-            owner.voted_epoch, owner.voted_to_replace_at = turn.state.current_epoch, turn.now
+            owner.voted_to_replace_epoch, owner.voted_to_replace_at = (
+                turn.state.current_epoch,
+                turn.now,
+            )
 
 
 def is_bound_by_promise(turn: GossipTurn, claimed: int) -> bool:
     """Return whether a promise prevents us from voting for a new owner of these slots."""
     state = turn.state
-    if _is_recent(turn, state.voter_since):
+    if _is_within_rejoin_delay(turn, state.voter_since):
         return True
     return any(
-        owner.promised_at is not None
+        owner.no_failover_promised_at is not None
         and not owner.requests_replacement
         and owner.slot_mask & claimed
         and not is_promise_released(turn, owner)
-        for owner in state.owners.values()
+        for owner in state.slot_owners.values()
     )
 
 
 def is_promise_released(turn: GossipTurn, owner: Node) -> bool:
     """Return whether both conditions for ending the promise to an owner are met."""
-    is_lost = is_silent(turn, owner) or (owner.is_fast_failure and owner.is_refusing)
-    return is_lost and not _is_recent(turn, owner.promised_at)
+    is_lost = is_silent(turn, owner) or (owner.is_fast_failure and owner.is_refusing_connections)
+    return is_lost and not _is_within_rejoin_delay(turn, owner.no_failover_promised_at)
 
 
 def may_predecessor_still_vote(turn: GossipTurn) -> bool:
@@ -191,16 +195,16 @@ def may_predecessor_still_vote(turn: GossipTurn) -> bool:
     the last epoch in which it may have voted.
     """
     state = turn.state
-    if not _is_recent(turn, state.voter_since):
+    if not _is_within_rejoin_delay(turn, state.voter_since):
         return False
     return any(
         node.is_primary
         and not node.slot_mask
         and not node.is_failing
         and node.shard_id == state.myself.shard_id
-        for node in state.members()
+        for node in state.other_members()
     )
 
 
-def _is_recent(turn: GossipTurn, at: int | None) -> bool:
+def _is_within_rejoin_delay(turn: GossipTurn, at: int | None) -> bool:
     return at is None or turn.now - at < rejoin_delay_ms(turn.config)

@@ -9,18 +9,18 @@ import hiredis
 from attrs import frozen
 
 from ....node.client.channel import Command, Reply
-from ....node.client.exchange import ClusterRequest, Done, Send
+from ....node.client.cluster_request import ClusterRequest, Done, Send
 from ....node.client.nodes import ClusterNodesLine, parse_info_fields
 from ....node.client.topology import Topology
 from ....slots.address import Address
 from ....slots.hashing import SLOT_COUNT, key_slot
 from ....slots.slotset import SlotSet
 from ..connection import ConnectionOptions
-from ..failures import ClassifiedError
+from ..failures import AdminErrorWithKind
 from .backlog import BATCH_KEYS, batch_by_size
 from .errors import (
     COMMAND_UNAVAILABLE_ERRORS,
-    RetryError,
+    TransientImportError,
     error_for_reply,
     format_key,
     unexpected_reply_error,
@@ -34,7 +34,7 @@ from .parsing import (
     as_list,
     as_map,
     as_text,
-    key_counts,
+    key_counts_by_database,
     parse_scan_reply,
     parse_topology_view,
 )
@@ -56,22 +56,25 @@ class Primary:
     run_id: str
     slots: SlotSet
     #: None on a single server.
-    view: TopologyView | None
+    topology_view: TopologyView | None
     #: The number of healthy replicas that the cluster lists.
-    replicas: int
+    healthy_replica_count: int
 
 
 class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
-    """Connections to all primaries, valid for one topology. A change raises RetryError."""
+    """Connections to all primaries, valid for one topology.
+
+    A change raises TransientImportError.
+    """
 
     def __init__(self, role: str, seed: Address, access: ConnectionOptions) -> None:
-        self.role = role
+        self.source_or_target = role
         self.seed = seed
         self.primaries: dict[Address, Primary] = {}
         #: Called for each connection that is added after `open()`, before it is used.
         self.on_connect: Callable[[], None] = lambda: None
         self.has_client_name = True
-        self.access = access.for_seed(seed)
+        self.connection_options = access.with_seed_tls_hostname(seed)
         self._client_name = ""
         self._links: dict[tuple[Address, int], Link] = {}
         self._push_links: list[Link] = []
@@ -99,13 +102,15 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
                 link = self._links[address, 0] = self._connect(address)
                 primary = primaries[address] = self._describe_primary(link, address)
                 # One node's view may be incomplete, and a missed primary means missed writes.
-                waiting += primary.view.primaries if primary.view else ()
+                waiting += primary.topology_view.primaries if primary.topology_view else ()
         covered = SlotSet()
         for primary in primaries.values():
             covered |= primary.slots
         claimed = sum(len(primary.slots) for primary in primaries.values())
         if not len(covered) == claimed == SLOT_COUNT:
-            raise RetryError(f"some slots of the {self.role} have no owner, or more than one")
+            raise TransientImportError(
+                f"some slots of the {self.source_or_target} have no owner, or more than one"
+            )
         self.primaries = dict(sorted(primaries.items()))
         self._topology = Topology([*self.primaries])
         rows: list[Reply] = [
@@ -122,7 +127,7 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
                 with contextlib.closing(self._connect(address)) as link:
                     is_cluster = _read_info(link, "cluster").get("cluster_enabled") == "1"
                     view, lines = _read_topology_view(link, address) if is_cluster else (None, [])
-            except RetryError as failure:
+            except TransientImportError as failure:
                 failures.append(failure)
                 continue
             # The address of a former member may now belong to an unrelated server.
@@ -134,7 +139,7 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
     def _describe_primary(self, link: Link, address: Address) -> Primary:
         info = _read_info(link, "server", "persistence", "replication", "cluster")
         if info.get("loading") == "1":
-            raise RetryError(f"{link.label} is loading its data")
+            raise TransientImportError(f"{link.label} is loading its data")
         _require_primary(link, info)
         if "run_id" not in info:
             raise unexpected_reply_error("INFO has no run_id")
@@ -145,9 +150,9 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
         return Primary(info["run_id"], view.slots, view, replicas)
 
     def _connect(self, address: Address) -> Link:
-        link = Link(self.role, address, self.access)
+        link = Link(self.source_or_target, address, self.connection_options)
         try:
-            for command in self.access.login_commands():
+            for command in self.connection_options.login_commands():
                 link.call(*command)
             # All three are optional. READWRITE disables `cluster-forward`, with which SCAN would
             # cover the whole cluster. NO-TOUCH keeps the import from affecting eviction.
@@ -159,7 +164,7 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
                 ]
             )
             self.has_client_name = link.read()[0] == b"OK"
-            if self.role == "target":
+            if self.source_or_target == "target":
                 # A large key could otherwise exceed `maxmemory-clients`.
                 link.try_call("CLIENT", "NO-EVICT", "ON")
         except BaseException:
@@ -167,20 +172,20 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
             raise
         return link
 
-    def _check_identity(self, link: Link, address: Address) -> None:
+    def _check_same_server(self, link: Link, address: Address) -> None:
         """Check a new connection, so that a server that restarted empty is never read."""
         known = [self.primaries[address]] if address in self.primaries else self.primaries.values()
         if _read_info(link, "server").get("run_id") not in {primary.run_id for primary in known}:
-            raise RetryError(f"{link.label} has restarted, or is a new primary")
+            raise TransientImportError(f"{link.label} has restarted, or is a new primary")
 
     def link(self, address: Address, database: int = 0) -> Link:
         """Return the connection to a database of a primary, opening it if necessary."""
         if (address, database) not in self._links:
             link = self._links[address, database] = self._connect(address)
-            self._check_identity(link, address)
+            self._check_same_server(link, address)
             reply = link.try_call("SELECT", database) if database else None
             if isinstance(reply, hiredis.ReplyError) and not str(reply).startswith("NOPERM"):
-                raise ClassifiedError(
+                raise AdminErrorWithKind(
                     "database",
                     f"{link.label} has no database {database}: {reply}",
                     f"set 'databases', or 'cluster-databases' in a cluster, to {database + 1} or "
@@ -197,14 +202,14 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
     def open_push_link(self, address: Address) -> Link:
         """Open a separate connection for push messages."""
         self._push_links.append(link := self._connect(address))
-        self._check_identity(link, address)
+        self._check_same_server(link, address)
         return link
 
-    def inspect(self, *sections: str) -> dict[Address, Info]:
+    def read_info_and_check_topology(self, *sections: str) -> dict[Address, Info]:
         """Return the INFO of every primary, and check that the topology hasn't changed."""
         commands: list[Command] = [("INFO", "replication", *sections), ("CLUSTER", "NODES")]
         for address, primary in self.primaries.items():
-            self.link(address).send(commands if primary.view else commands[:1])
+            self.link(address).send(commands if primary.topology_view else commands[:1])
         found: dict[Address, Info] = {}
         for address, primary in self.primaries.items():
             link = self.link(address)
@@ -213,17 +218,22 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
             )
             found[address] = parse_info_fields(info)
             _require_primary(link, found[address])
-            if nodes and parse_topology_view(nodes[0], address.host)[0] != primary.view:
-                raise RetryError(f"the topology of the {self.role} has changed")
+            if nodes and parse_topology_view(nodes[0], address.host)[0] != primary.topology_view:
+                raise TransientImportError(
+                    f"the topology of the {self.source_or_target} has changed"
+                )
         return found
 
-    def check_seed(self) -> str:
-        """Raise RetryError if a new connection to the seed leads to another server or cluster.
+    def check_seed_identity(self) -> str:
+        """Raise TransientImportError if a new connection to the seed leads to another server or
+        cluster.
 
         A load balancer or a DNS name can be redirected while the old connections stay open. If a
         single server's address is unreachable, return the reason. A cluster may lose any node.
         """
-        node_ids = {each.view.node_id for each in self.primaries.values() if each.view}
+        node_ids = {
+            each.topology_view.node_id for each in self.primaries.values() if each.topology_view
+        }
         try:
             with contextlib.closing(self._connect(self.seed)) as link:
                 info = _read_info(link, "server", "cluster")
@@ -233,15 +243,15 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
                     )
                 else:
                     is_same = info.get("run_id") in self.run_ids
-        except RetryError as failure:
+        except TransientImportError as failure:
             return "" if node_ids else str(failure)
         if not is_same:
-            raise RetryError(f"the address {self.seed} now leads to another server")
+            raise TransientImportError(f"the address {self.seed} now leads to another server")
         return ""
 
     @property
     def is_cluster(self) -> bool:
-        return any(primary.view for primary in self.primaries.values())
+        return any(primary.topology_view for primary in self.primaries.values())
 
     @property
     def run_ids(self) -> set[str]:
@@ -251,9 +261,9 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
 
     def call(self, name: str, key: bytes, *arguments: str | int) -> Reply:
         """Run a command on a key in database 0."""
-        return self.run(0, {key: (name, key, *arguments)})[key]
+        return self.run_per_key(0, {key: (name, key, *arguments)})[key]
 
-    def run(
+    def run_per_key(
         self,
         database: int,
         commands: dict[bytes, Command],
@@ -322,37 +332,40 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
             self._topology, key_slot(key), *commands, retries_only_redirects=True
         )
         for attempt in range(_REDIRECTS_MAX + 1):
-            if not isinstance(step := exchange.step, Send):
+            if not isinstance(step := exchange.next_step, Send):
                 break
             link = self.link(step.address, database)
             if replies is None:
                 link.send(step.commands)
                 replies = link.read(size)
                 link.release_buffer()
-            exchange.answered(replies, is_last=attempt == _REDIRECTS_MAX)
+            exchange.on_replies(replies, is_last=attempt == _REDIRECTS_MAX)
             replies = None
-        assert isinstance(exchange.step, Done)
-        for command, reply in zip(commands, exchange.step.replies, strict=True):
+        assert isinstance(exchange.next_step, Done)
+        for command, reply in zip(commands, exchange.next_step.replies, strict=True):
             if isinstance(reply, hiredis.ReplyError) and not str(reply).startswith(tolerated):
                 request = f"{command[0]!s} of {format_key(key)} in database {database}"
                 raise error_for_reply(link.label, request, str(reply))
-        return exchange.step.replies
+        return exchange.next_step.replies
 
-    def sizes(self, database: int, keys: Iterable[bytes]) -> dict[bytes, int]:
+    def estimate_key_sizes(self, database: int, keys: Iterable[bytes]) -> dict[bytes, int]:
         """Estimate the sizes of keys. The size is 0 if the key or MEMORY USAGE is missing."""
-        replies = self.run(
+        replies = self.run_per_key(
             database, {key: ("MEMORY", "USAGE", key) for key in keys}, COMMAND_UNAVAILABLE_ERRORS
         )
         return {key: size if isinstance(size, int) else 0 for key, size in replies.items()}
 
     def missing_keys(self, database: int, keys: Iterable[bytes]) -> list[bytes]:
         """Return the keys that don't exist."""
-        replies = self.run(database, {key: ("EXISTS", key) for key in keys})
+        replies = self.run_per_key(database, {key: ("EXISTS", key) for key in keys})
         return [key for key, reply in replies.items() if reply == 0]
 
     def key_counts(self) -> dict[Address, dict[int, int]]:
         """Return the number of keys in each database of each primary."""
-        return {address: key_counts(info) for address, info in self.inspect("keyspace").items()}
+        return {
+            address: key_counts_by_database(info)
+            for address, info in self.read_info_and_check_topology("keyspace").items()
+        }
 
     def scan(self) -> Iterator[tuple[int, list[bytes]]]:
         """Yield all keys except the import's own, in batches, each with its database."""
@@ -369,7 +382,7 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
                     ] or [{}]:
                         yield database, [*batch]
 
-    def libraries(self, address: Address) -> dict[bytes, bytes]:
+    def function_libraries_of(self, address: Address) -> dict[bytes, bytes]:
         """Return the code of a primary's function libraries, by name."""
         link = self.link(address)
         reply = link.try_call("FUNCTION", "LIST", "WITHCODE")
@@ -382,7 +395,9 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
 
     def all_function_libraries(self) -> dict[bytes, bytes]:
         return {
-            name: code for each in self.primaries for name, code in self.libraries(each).items()
+            name: code
+            for each in self.primaries
+            for name, code in self.function_libraries_of(each).items()
         }
 
 
@@ -398,7 +413,7 @@ def _read_topology_view(
 
 def _require_primary(link: Link, info: Info) -> None:
     if info.get("role") != "master":
-        raise RetryError(f"{link.label} is a replica, not a primary")
+        raise TransientImportError(f"{link.label} is a replica, not a primary")
 
 
 def _dump_commands(key: bytes) -> Sequence[Command]:
