@@ -44,10 +44,10 @@ CORE_EXTENSION = Extension(
 def translate_commands_to_cython():
     """Translate the core's commands to Cython. See `node/core/translation.py`."""
     text = (
-        CORE_SOURCES_MODULE["translate"]()
+        CORE_SOURCES_MODULE["translate_to_cython"]()
         + f'SOURCE_DIGEST = "{CORE_SOURCES_MODULE["source_digest"]()}"\n'
     )
-    target = CORE_SOURCES_MODULE["TRANSLATED"]
+    target = CORE_SOURCES_MODULE["TRANSLATION_OUTPUT_PATH"]
     if not target.exists() or target.read_text(encoding="utf-8") != text:
         target.write_text(text, encoding="utf-8")
 

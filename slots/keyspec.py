@@ -80,7 +80,7 @@ class KeySpec:
     """The description of one group of keys in a command's arguments."""
 
     flags: tuple[str, ...]
-    start_offset: BeginIndex | BeginKeyword | BeginUnknown
+    begin_search: BeginIndex | BeginKeyword | BeginUnknown
     find: FindRange | FindKeyNumber | FindUnknown
     notes: str = ""
     custom_finder: CustomKeyFinder | None = field(default=None, eq=False, repr=False)
@@ -129,7 +129,7 @@ def with_custom_finder(spec: KeySpec, custom_finder: CustomKeyFinder) -> KeySpec
 
 def _maybe_first_key_position(spec: KeySpec, args: Sequence[bytes]) -> int | None:
     """Return the position at which a spec's keys start, or None if it can't be found."""
-    begin = spec.start_offset
+    begin = spec.begin_search
     if isinstance(begin, BeginIndex):
         return begin.position
     if isinstance(begin, BeginUnknown):
@@ -245,7 +245,7 @@ def key_range_for_core(specs: Sequence[KeySpec]) -> tuple[int, int, int]:
     """
     if not specs:
         return 0, 0, 1
-    begin, find = specs[0].start_offset, specs[0].find
+    begin, find = specs[0].begin_search, specs[0].find
     if len(specs) == 1 and begin == BeginIndex(2) and find == FindKeyNumber(0, 1, 1):
         return -2, -1, 1
     if isinstance(begin, BeginKeyword) and begin.keyword == "STREAMS":
@@ -270,14 +270,14 @@ def has_movable_keys(specs: Sequence[KeySpec]) -> bool:
 
 
 def _is_fixed_index_range(spec: KeySpec) -> bool:
-    return isinstance(spec.start_offset, BeginIndex) and isinstance(spec.find, FindRange)
+    return isinstance(spec.begin_search, BeginIndex) and isinstance(spec.find, FindRange)
 
 
 def _first_last_step(spec: KeySpec) -> tuple[int, int, int]:
     """Return (first key, last key, step) for a range. A negative last counts from the end."""
-    assert isinstance(spec.start_offset, BeginIndex)
+    assert isinstance(spec.begin_search, BeginIndex)
     assert isinstance(spec.find, FindRange)
-    first, last = spec.start_offset.position, spec.find.last_key
+    first, last = spec.begin_search.position, spec.find.last_key
     return first, last if last < 0 else first + last, spec.find.key_step
 
 

@@ -4,7 +4,8 @@
     python -m clustrio.tests.soak --seed 7 --minutes 5
 
 Each round has a seed of its own and runs every job of `JOBS` with it. Whatever fails is shown with
-the command that repeats it, and the next job begins. Exit code: 0 nothing failed, 1 something did.
+the command that repeats it, and the next job begins. The exit code is 1 if a job failed or none
+finished, and 0 otherwise.
 """
 
 import argparse
@@ -104,6 +105,8 @@ def soak(minutes: float, first_seed: int, jobs: Mapping[str, str] = JOBS) -> int
                     print(f"repeat it with: {_PYTHON} {shlex.join(args)}", flush=True)
             seed += 1
     print(f"\n{_format_elapsed(started_s)}  {done} jobs ran, {failed} failed")
+    if not done:
+        sys.exit("No job finished, so nothing was tested. Increase SOAK_MINUTES.")
     return failed
 
 

@@ -24,6 +24,12 @@ def test_soak_reports_failed_job_with_command_to_reproduce_it(
     assert "1 jobs ran, 1 failed" in output
 
 
+@pytest.mark.slow
+def test_soak_fails_if_no_job_finishes_before_deadline() -> None:
+    with pytest.raises(SystemExit, match="No job finished"):
+        soak(0.001, 7, {"endless": "-c 'import time; time.sleep(600)'"})
+
+
 @pytest.mark.parametrize("name", JOBS)
 def test_every_soak_job_receives_seed(name: str) -> None:
     # A job that runs consecutive seeds appends zeros, so that rounds don't overlap.

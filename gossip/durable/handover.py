@@ -72,7 +72,7 @@ def on_offer(turn: MemberTurn, sender: NodeId, message: HandoverOffer) -> None:
     config, handover, source_shard = turn.config, message.handover, message.source_shard
     receipt = config.receipt_for(source_shard)
     if is_new_handover(receipt, handover):
-        is_accepted = turn.slot_imports.has_finished_full_sync(handover.key_copy_id)
+        is_accepted = turn.slot_imports.has_all_migrated_keys(handover.key_copy_id)
         receipt = HandoverReceipt(
             source_shard, handover.version, handover.key_copy_id if is_accepted else ""
         )

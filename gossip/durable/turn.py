@@ -21,7 +21,7 @@ from .state import HardState, MemberState, PrimaryState
 class SlotImports(Protocol):
     """The interface for querying keys that another shard has copied to this one."""
 
-    def has_finished_full_sync(self, copy_id: str, /) -> bool:
+    def has_all_migrated_keys(self, copy_id: str, /) -> bool:
         """Return whether this shard's log contains the complete copy."""
 
 

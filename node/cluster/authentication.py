@@ -118,7 +118,7 @@ class OutboundHandshake:
         #: The address to connect to.
         self.address = greeting.dialed_address
 
-    def start_offset(self) -> bytes:
+    def begin(self) -> bytes:
         """Return the first request."""
         return encode_command((b"AUTH", AUTH_KEYWORD, b"GREETING", self._greeting.encode()))
 

@@ -61,7 +61,7 @@ def _key_search_spec_fields(kind: str, **fields: str | int) -> dict[str, object]
 
 
 def _begin_search_fields(spec: keyspec.KeySpec) -> dict[str, object]:
-    match spec.start_offset:
+    match spec.begin_search:
         case keyspec.BeginIndex(position):
             return _key_search_spec_fields("index", index=position)
         case keyspec.BeginKeyword(keyword, start_from):

@@ -312,7 +312,7 @@ def failover(session: Session, args: list[bytes], replication: Replication) -> b
         else:
             raise SYNTAX_ERROR
     _check_can_start_failover(session, target, is_forced, timeout_ms, replication)
-    replication.failover.start_offset(target, timeout_ms, is_forced)
+    replication.failover.begin(target, timeout_ms, is_forced)
     return OK
 
 

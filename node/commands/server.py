@@ -53,7 +53,7 @@ def shutdown(
     session.context.log.warning("User requested shutdown...")
     save = None if not flags & {b"SAVE", b"NOSAVE"} else b"SAVE" in flags
     options = ShutdownOptions(save, b"FORCE" in flags, is_now, b"SAFE" in flags, hands_over)
-    if not shutdown.start_offset(options):
+    if not shutdown.begin(options):
         return shutdown.block_client(session)
     # Later commands in the same pipeline must not run.
     session.close(after_reply=True)

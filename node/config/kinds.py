@@ -166,7 +166,7 @@ class MemoryOrAutoKind(MemoryKind):
 
     def format_for_file(self, value: int) -> str:
         """Write `auto` rather than the computed size."""
-        return "auto" if isinstance(value, AutoSize) else super().file_text(value)
+        return "auto" if isinstance(value, AutoSize) else super().format_for_file(value)
 
     def _describe_range(self) -> str:
         return "size, or auto"

@@ -58,9 +58,11 @@ def command_files() -> list[Path]:
 def translate_to_cython() -> str:
     """Return the Cython translation of the commands and classes that both cores share."""
     translation = runpy.run_path(str(_TRANSLATOR_PATH))
-    text: str = translation["translated"]({path.stem: _read(path) for path in command_files()})
+    text: str = translation["translate_command_modules"](
+        {path.stem: _read(path) for path in command_files()}
+    )
     return text + "".join(
-        translation["translated_classes"](_read(path)) for path in SHARED_MODULE_PATHS
+        translation["translate_shared_module"](_read(path)) for path in SHARED_MODULE_PATHS
     )
 
 

@@ -19,7 +19,8 @@ cdef class ClockBase:
 
 cdef class EffectsBase:
     cdef public int64_t dirty
-    cdef public bint has_consumers, has_stream_consumers, wants_events, wants_misses, wants_full_effects
+    cdef public bint has_consumers, has_stream_consumers, wants_events, wants_misses
+    cdef public bint wants_full_effects
     cdef public bint has_pending_effects, has_untracked_writes
     cdef public int nesting_depth, propagation_target
     cdef uint32_t marks[SLOT_COUNT]
@@ -118,7 +119,8 @@ cdef class CommandBase:
     cdef public CommandStats statistics
     cdef public int64_t min_args, ungated_max_args, max_args, untimed_max_args
     cdef public int first_key, last_key, key_step
-    cdef public bint keeps_asking, can_queue_in_multi, is_allowed_in_scripts, is_write, accesses_data
+    cdef public bint keeps_asking, can_queue_in_multi, is_allowed_in_scripts
+    cdef public bint is_write, accesses_data
     cdef public bint is_exec
 
 

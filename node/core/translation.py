@@ -33,8 +33,8 @@ _EXCEPT_CLAUSES = {
 
 #: Types that keep their name in Cython. Other non-numeric types in a class become `object`.
 _UNCHANGED_TYPES = {
-    *("bytes", "dict", "list", "tuple", "ArgumentReader", "Channels", "SessionBase", "Frame"),
-    *("CachedScript", "LuaState", "ScriptState", "EffectsBase", "NumberArray"),
+    *("bytes", "dict", "list", "tuple", "ArgumentReader", "Subscriptions", "SessionBase"),
+    *("ExtensionFrame", "CachedScript", "LuaState", "ScriptState", "EffectsBase", "NumberArray"),
 }
 #: Python always performs these checks, but the rest of the core disables them.
 _SAFETY_CHECK_DECORATORS = [
@@ -130,7 +130,8 @@ class _CommandModule(ast.NodeTransformer):
             "@cython.infer_types(True)",
             "@cython.cdivision(False)",
             f"cdef {_CYTHON_TYPE_BY_ANNOTATION.get(returned, returned)} "
-            f"{self.name}_{name}({parameters}){_EXCEPT_CLAUSES.get(returned, ' except *' if returned == 'Slice' else '')}:",
+            f"{self.name}_{name}({parameters})"
+            f"{_EXCEPT_CLAUSES.get(returned, ' except *' if returned == 'Slice' else '')}:",
             *(f"    cdef {kind} {variable}" for variable, kind in self._declared_c_types.items()),
             *(f"    {line}" for line in body),
             *(["    return 0"] if returned == "None" else []),

@@ -332,7 +332,7 @@ class Database(Store):
     def swap_keys_with(self, other: Store) -> None:
         """Exchange the keys of two databases."""
         assert isinstance(other, Database)
-        super().exchange(other)
+        super().swap_keys_with(other)
         self.volatile_hashes, other.volatile_hashes = other.volatile_hashes, self.volatile_hashes
         self.extension_metadata, other.extension_metadata = (
             other.extension_metadata,

@@ -179,7 +179,7 @@ class Effects(EffectsBase):
 
     def adjust_slot_watch_count(self, slot: int, more: int) -> None:
         """Add `more` marks to a slot, or remove one (-1). Changes in marked slots are reported."""
-        super().mark(slot, more)
+        super().adjust_slot_watch_count(slot, more)
         if count := self._watch_counts_by_slot.pop(slot, 0) + more:
             self._watch_counts_by_slot[slot] = count
 

@@ -40,7 +40,7 @@ class ChoreWait(Wait):
             and session.kind not in (ClientKind.MASTER, ClientKind.REPLICA)
         )
 
-    def start_offset(self, args: list[bytes]) -> None:
+    def begin(self, args: list[bytes]) -> None:
         """Park the client."""
         self.session.backlog.insert(0, args)
         self._clients.park(self.session, self)

@@ -32,7 +32,7 @@ class HotKeys:
             return
         # Ignore WATCH, which doesn't access the key. The live page uses it to probe nodes.
         if (
-            command.spec.key_specs[0].start_offset != _KEYS_BEGIN_AT_FIRST_ARG
+            command.spec.key_specs[0].begin_search != _KEYS_BEGIN_AT_FIRST_ARG
             or lines[2].upper() == b"WATCH"
         ):
             return

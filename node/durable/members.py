@@ -100,7 +100,7 @@ class ShardMembers:
         if self._config.cluster_durable:
             if self._persistence.aof_state is not AofState.ON:
                 return "it needs appendonly yes"
-            shard.start_offset()
+            shard.begin()
             return None
         if shard.is_member:
             return "disable it on the primary of this shard first"

@@ -134,7 +134,7 @@ class Shard:
 
     # --- lifecycle --------------------------------------------------------------------------------
 
-    def start_offset(self) -> None:
+    def begin(self) -> None:
         """Enable durable mode on a running node. Its data may become a new shard's initial data."""
         self.is_durable_mode_on, self._replication.durable_hooks = True, self._replication_links
         self.slots.set_served_slots(0)
@@ -158,7 +158,7 @@ class Shard:
         """Leave the shard, but stay in durable mode, ready to join or create another shard."""
         self._context.log.notice("Durable shard: this node has left the shard.")
         self.leave()
-        self.start_offset()
+        self.begin()
 
     def may_continue_startup(self, *, is_loaded: bool) -> bool:
         """Return whether startup may continue after the attempt to load data. If not, log why."""
@@ -533,7 +533,7 @@ class Shard:
 
     # --- replies ---------------------------------------------------------------------------------
 
-    def offsets_at_pass_end(self) -> tuple[int, int]:
+    def end_pass(self) -> tuple[int, int]:
         """Return the end of the log and the offset that all replies of this pass must wait for.
 
         See `held_replies` for details.

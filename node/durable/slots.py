@@ -25,7 +25,7 @@ class SlotMigrations(Protocol):
     def is_active(self) -> bool:
         """Whether any migration is in progress."""
 
-    def has_finished_full_sync(self, migration_id: str) -> bool:
+    def has_all_migrated_keys(self, migration_id: str) -> bool:
         """Return whether all keys of the migration `copy_id` are in the log."""
 
     def on_slots_acquired(self, migration_id: str) -> None:
@@ -59,9 +59,9 @@ class ShardSlots:
         """Set the migration handler."""
         self.migrations = migrations
 
-    def has_finished_full_sync(self, migration_id: str) -> bool:
+    def has_all_migrated_keys(self, migration_id: str) -> bool:
         """Return whether all keys of the migration `copy_id` are in the log."""
-        return self.migrations.has_finished_full_sync(migration_id)
+        return self.migrations.has_all_migrated_keys(migration_id)
 
     def on_shard_record(self, old: ShardConfig | None, new: ShardConfig) -> None:
         """Apply a shard record that this primary has just written."""

@@ -293,7 +293,7 @@ def wrap_key_function(
         running = THREAD_STATE.running_command
         running.session = session
         arguments = reader.read(args)
-        started_ns = running.start_offset(session, function)
+        started_ns = running.begin(session, function)
         try:
             result = function(*arguments)
         finally:
@@ -309,7 +309,7 @@ def wrap_key_function(
             keys,
         )
         arguments = reader.read(args)
-        started_ns = running.start_offset(session, function)
+        started_ns = running.begin(session, function)
         try:
             result = function(*arguments)
         except Exception as failure:
@@ -403,7 +403,7 @@ class _KeyAccessSection:
     def __enter__(self) -> None:
         running = THREAD_STATE.running_command
         running.has_declared_no_change = False
-        self._started_ns = running.start_offset(self._session, self._function)
+        self._started_ns = running.begin(self._session, self._function)
 
     def __exit__(self, kind: object, failure: BaseException | None, trace: object) -> None:
         running = THREAD_STATE.running_command

@@ -79,7 +79,7 @@ DoneCallback = Callable[[Any, BaseException | None], None]
 class Executor(Protocol):
     """Runs jobs outside the event loop. Implemented by the runtime."""
 
-    def start_offset(
+    def begin(
         self, session: Session, job: ThreadJob | AllShardsRequest, done: DoneCallback
     ) -> None:
         """Start the job and call `done` when it finishes. Raise CommandError if overloaded."""
@@ -139,7 +139,7 @@ class SuspendedCommands:
         job: ThreadJob | AllShardsRequest,
     ) -> None:
         assert self._executor is not None
-        self._executor.start_offset(
+        self._executor.begin(
             session,
             job,
             lambda result, failure: self._on_job_done(session, wait, coroutine, result, failure),

@@ -80,7 +80,7 @@ class WriterQueue:
         wait = ChoreWait(self._clients, session, self._remove_writer)
         self._bytes_by_waiting_writer[wait] = _WRITER_OVERHEAD_BYTES + sum(map(len, args))
         self._size_bytes += self._bytes_by_waiting_writer[wait]
-        wait.start_offset(args)
+        wait.begin(args)
         self.schedule_next_writer()
         return True
 

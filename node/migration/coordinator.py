@@ -85,7 +85,7 @@ class _ImportThrottleWait(Wait):
 class SlotTransport(Protocol):
     """The runtime interface for running migration jobs."""
 
-    def start_offset(self, job: SlotMigrationJob) -> None:
+    def begin(self, job: SlotMigrationJob) -> None:
         """Start an export, or ask the source of an import to start one."""
 
 
@@ -170,7 +170,7 @@ class SlotMigrationCoordinator:
             f"Slot migration {job.name} of {job.ranges_text} to {target_id} started"
         )
         self._maintenance_notifier.announce_migrating(job.slots)
-        self._transport.start_offset(job)
+        self._transport.begin(job)
         return job
 
     def request_import(
@@ -181,7 +181,7 @@ class SlotMigrationCoordinator:
         job = self._new_import_job(self.new_job_name(), source_id, ranges)
         job.task_id = task_id
         self.job_log.add(job)
-        self._transport.start_offset(job)
+        self._transport.begin(job)
         return job
 
     def _new_import_job(

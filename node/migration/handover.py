@@ -59,7 +59,7 @@ class DurableHandovers:
 
     # --- the target ------------------------------------------------------------------------------
 
-    def has_finished_full_sync(self, migration_id: str) -> bool:
+    def has_all_migrated_keys(self, migration_id: str) -> bool:
         """Return whether all keys of the migration `migration_id` are in the log."""
         job = self._migration.job_log.maybe_find(migration_id, MigrationDirection.IMPORT)
         return job is not None and self._migration.is_import_intact(job)

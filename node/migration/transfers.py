@@ -143,7 +143,7 @@ class MigrateExchange:
 class MigrateTransport(Protocol):
     """The runtime interface for MIGRATE."""
 
-    def start_offset(self, transfer: KeyTransfer) -> None:
+    def begin(self, transfer: KeyTransfer) -> None:
         """Start a transfer, and call `KeyTransfers.finish()` when it ends."""
 
     def run_blocking(self, transfer: KeyTransfer) -> None:
@@ -172,7 +172,7 @@ class KeyTransfers:
         """Return the number of cached connections."""
         return 0 if self._transport is None else self._transport.count_connections()
 
-    def start_offset(self, session: Session, transfer: KeyTransfer) -> bytes:
+    def begin(self, session: Session, transfer: KeyTransfer) -> bytes:
         """Start a MIGRATE. Return its reply, or b"" if the client is now blocked."""
         if self._transport is None:
             raise CommandError(CONNECT_ERROR.encode())
@@ -183,7 +183,7 @@ class KeyTransfers:
         self._sessions[transfer] = session
         wait = Wait("migrating", None, _no_reply, lambda: self._detach_client(transfer))
         self._clients.park(session, wait)
-        self._transport.start_offset(transfer)
+        self._transport.begin(transfer)
         return b""
 
     def _detach_client(self, transfer: KeyTransfer) -> None:

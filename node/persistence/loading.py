@@ -37,7 +37,7 @@ class LoadingState:
         self.keys_expired = 0
         self.snapshot_creator_memory_bytes = 0
 
-    def start_offset(self, total_bytes: int, source: str) -> None:
+    def begin(self, total_bytes: int, source: str) -> None:
         """Start loading and reject commands that need the data; `total_bytes` is 0 if unknown."""
         self.is_active = True
         self.source_description = source
@@ -49,7 +49,7 @@ class LoadingState:
 
     def begin_async_loading(self, total_bytes: int) -> None:
         """Start loading in the background, and continue to serve the current data."""
-        self.start_offset(total_bytes, "primary")
+        self.begin(total_bytes, "primary")
         self.is_active = False
         self._context.clock.set_loading(False)
         self.is_async_loading = True

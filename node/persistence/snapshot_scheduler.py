@@ -48,7 +48,7 @@ class SnapshotScheduler:
         """Set the function that spills data to temporary files."""
         self.spill_to_disk = spill
 
-    def start_offset(
+    def begin(
         self,
         layout: SnapshotLayout,
         on_step: Callable[[], object],
@@ -115,7 +115,7 @@ class SnapshotScheduler:
             session.db, effective_requests(session, command, args), wait.end
         ):
             return False
-        wait.start_offset(args)
+        wait.begin(args)
         return True
 
     def maybe_wait_for_large_values(

@@ -302,7 +302,8 @@ else:
     _KILL_GROUP_SCRIPT: Final = "trap '' HUP; read _; kill -s KILL 0"
     _GRACEFUL_KILL_SCRIPT: Final = f"""
 trap '' HUP TERM; read pid; read _; kill -s TERM $pid; kill -s CONT $pid
-n=0; while kill -s 0 $pid && [ $((n += 1)) -le {ORPHAN_SAVE_TIMEOUT_S} ]; do sleep 1; done; kill -s KILL 0
+n=0; while kill -s 0 $pid && [ $((n += 1)) -le {ORPHAN_SAVE_TIMEOUT_S} ]; do sleep 1; done
+kill -s KILL 0
 """
     _KILL_BY_PID_SCRIPT: Final = "trap '' HUP; read pid; read _; kill -s KILL $pid"
     #: Servers that haven't been killed yet may still create files, hence the retry.

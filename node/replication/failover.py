@@ -36,9 +36,7 @@ class Failover:
         self._is_forced = False
         self._deadline_ms: int | None = None
 
-    def start_offset(
-        self, target: tuple[str, int] | None, timeout_ms: int, is_forced: bool
-    ) -> None:
+    def begin(self, target: tuple[str, int] | None, timeout_ms: int, is_forced: bool) -> None:
         """Pause writes and wait for a replica to catch up."""
         self._target, self._is_forced = target, is_forced
         self._deadline_ms = self._context.clock.unfrozen_now_ms + timeout_ms if timeout_ms else None

@@ -190,7 +190,7 @@ class Handshake:
         #: way.
         self.is_primary_id_unverified = False
 
-    def start_offset(self) -> bytes:
+    def begin(self) -> bytes:
         """Return the first command to send."""
         self._pending_steps = [HandshakeStep.PING]
         return encode_command((b"PING",))

@@ -113,7 +113,7 @@ class Shutdown:
         """Return the time left until the shutdown stops waiting."""
         return max(0, (self._deadline_ms or 0) - self._context.clock.unfrozen_now_ms)
 
-    def start_offset(self, options: ShutdownOptions) -> bool:
+    def begin(self, options: ShutdownOptions) -> bool:
         """Start a shutdown. Return True if it is complete, or False if it waits for other nodes.
 
         Raise CommandError if the data couldn't be saved or the cluster needs this node.

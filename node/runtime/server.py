@@ -135,7 +135,7 @@ class Server:
         YoungGenerationCollector(self.machine.chores, self.machine.keyspace.effects)
         self._compression_training_thread = WorkerThreadPool(self.plane, "compression", 1)
         self.machine.parts[NodeContext].compression.set_job_runner(
-            self._compression_training_thread.start_offset
+            self._compression_training_thread.begin
         )
         own_process.set_callbacks(self.plane.serve_during_long_command, self.request_stop)
         self.persistence = ServerPersistence(self.machine, self.plane, log, disk)
@@ -445,7 +445,7 @@ class Server:
         try:
             # Let Ctrl-C interrupt the final snapshot, which can take a long time.
             with signals.handling_interrupts(self._exit_immediately):
-                self.machine.parts[Shutdown].start_offset(
+                self.machine.parts[Shutdown].begin(
                     ShutdownOptions(
                         save,
                         "force" in modifiers,

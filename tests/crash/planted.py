@@ -25,7 +25,7 @@ def reply_before_the_aof() -> None:
 
     ServerPersistence._flush_aof = write_if_forced  # type: ignore[method-assign]
     AofSyncer.flush_before_replies = lambda self: None  # type: ignore[method-assign]
-    AofSyncer.offsets_at_pass_end = lambda self: (0, 0)  # type: ignore[method-assign]
+    AofSyncer.end_pass = lambda self: (0, 0)  # type: ignore[method-assign]
 
 
 def rewrite_after_full_sync() -> None:

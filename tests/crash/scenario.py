@@ -64,7 +64,7 @@ class FakeDataPlane:
         """Finish an event loop pass. Returns when the pass's reply would have been sent."""
         if self.before_sending_replies is not None:
             self.before_sending_replies()
-        end = 0 if self._guard is None else self._guard.offsets_at_pass_end()[0]
+        end = 0 if self._guard is None else self._guard.end_pass()[0]
         while self._guard is not None and self._safe < end:
             self.poll_readers(None)
 

@@ -249,7 +249,7 @@ def _take_snapshots(seed: int, families: list[str], count: int) -> Iterator[tupl
         else:
             atomic_chunks = encode_dataset_as_commands(keyspace, functions)
         expected, chunks = b"".join(atomic_chunks), list[bytes]()
-        snapshot = snapshots.start_offset(
+        snapshot = snapshots.begin(
             RdbLayout(RdbMetadata(), functions=functions) if is_rdb else CommandLayout(functions),
             tuple,
             large_value_bytes=random.choice((0, 500, 20_000, 1 << 30)),
@@ -302,9 +302,7 @@ def test_no_command_modifies_key_before_running_snapshot_saves_it(
         for batch in draw_batches(family, random, 40):
             node.advance(1)
             expected = b"".join(encode_snapshot_chunks(keyspace, metadata, checksum=False))
-            snapshot = node.machine.snapshots.start_offset(
-                RdbLayout(metadata, checksum=False), tuple
-            )
+            snapshot = node.machine.snapshots.begin(RdbLayout(metadata, checksum=False), tuple)
             node.send_undecoded(batch[0])
             node.machine.chores["snapshot"].step(bool)
             file = snapshot.take_batch(1 << 30)

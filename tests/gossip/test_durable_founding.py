@@ -7,7 +7,7 @@ from clustrio.gossip.durable.state import HardState
 
 
 class EmptyImportsStub:
-    def has_finished_full_sync(self, copy_id: str, /) -> bool:
+    def has_all_migrated_keys(self, copy_id: str, /) -> bool:
         return False
 
 

@@ -23,7 +23,7 @@ class ServerUnderAttack:
         self.client = client_of(self.server)
         self.baseline = (self.server.pid, self.server.rss_bytes())
 
-    def start_offset(self) -> None:
+    def begin(self) -> None:
         """Flush the server and record the baseline for the next test."""
         self._log_in(self.client)
         self.client.call("FLUSHALL")
@@ -68,7 +68,7 @@ def shared() -> Iterator[ServerUnderAttack]:
 
 @pytest.fixture
 def node(shared: ServerUnderAttack) -> Iterator[ServerUnderAttack]:
-    shared.start_offset()
+    shared.begin()
     yield shared
     shared.check()
 
@@ -88,6 +88,6 @@ def shared_guarded() -> Iterator[ServerUnderAttack]:
 
 @pytest.fixture
 def guarded(shared_guarded: ServerUnderAttack) -> Iterator[ServerUnderAttack]:
-    shared_guarded.start_offset()
+    shared_guarded.begin()
     yield shared_guarded
     shared_guarded.check()

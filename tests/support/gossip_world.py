@@ -91,7 +91,7 @@ class SimNode(Process):
 
     def apply_change(self, change: NodeStateChange) -> None:
         self.changes.append(change)
-        super().apply(change)
+        super().apply_change(change)
 
     @property
     def own_offset(self) -> int:

@@ -35,7 +35,7 @@ class ClusteredNode(MemoryNode):
         self.requested_jobs: list[SlotMigrationJob] = []
         self.migration.set_transport(self)
 
-    def start_offset(self, job: SlotMigrationJob) -> None:
+    def begin(self, job: SlotMigrationJob) -> None:
         """Record the job without running it, because the test drives the migration."""
         self.requested_jobs.append(job)
 
@@ -94,7 +94,7 @@ class MigrationPair:
         """Send a CLUSTER SYNCSLOTS subcommand from the source to the target."""
         return self.link.call("CLUSTER", "SYNCSLOTS", *args)
 
-    def start_offset(self, first: int = 0, last: int = 99) -> None:
+    def begin(self, first: int = 0, last: int = 99) -> None:
         """Run CLUSTER MIGRATESLOTS on the source, and establish the migration on the target."""
         args = ("SLOTSRANGE", first, last, "NODE", self.b.id)
         assert self.a.call("CLUSTER", "MIGRATESLOTS", *args) == "OK"
@@ -144,7 +144,7 @@ def pair_with_keys_sent() -> MigrationPair:
     """
     pair = MigrationPair()
     add_migrating_keys(pair.a, 10)
-    pair.start_offset()
+    pair.begin()
     pair.send_all_chunks()
     return pair
 

@@ -97,7 +97,7 @@ class SnapshotTransfer:
         with suppress(UnreachableError):
             self.owner.connection.call("CLIENT", "UNPAUSE")
 
-    def start_offset(self, deadline_s: float) -> None:
+    def begin(self, deadline_s: float) -> None:
         """Start the snapshot. Raise ClusterUnstableError if it doesn't match the paused state."""
         offset, name = int(self._info_at_pause["master_repl_offset"]), self.source.name
         while self.source is not self.owner and not self._has_caught_up(offset):
@@ -274,7 +274,7 @@ class SnapshotCoordinator:
         try:
             run_concurrently(transfers, lambda transfer: transfer.pause_writes(limit_s))
             check_deadline()
-            run_concurrently(transfers, lambda transfer: transfer.start_offset(started_s + limit_s))
+            run_concurrently(transfers, lambda transfer: transfer.begin(started_s + limit_s))
             # Check the deadline again: a node that has never had a replica doesn't advance its
             # offset, so matching offsets wouldn't reveal an expired pause.
             check_deadline()

@@ -276,8 +276,8 @@ def _non_member_replica_problem(name: str) -> Problem:
 def _unreachable_node_problem(cluster: Cluster, node: Member, durable: Container[str]) -> Problem:
     """Describe an unreachable node, when it was last seen, and the effect on its slots."""
     assert node.query_error is not None
-    last_seen_ms = max((each.lines_by_node_id[node.node_id].pong_received_ms for each in cluster.reachable_nodes
-                    if node.node_id in each.lines_by_node_id), default=0)  # fmt: skip
+    lines = (each.lines_by_node_id.get(node.node_id) for each in cluster.reachable_nodes)
+    last_seen_ms = max((line.pong_received_ms for line in lines if line is not None), default=0)
     text = node.query_error.text
     if last_seen_ms:
         text += f" (last seen at {datetime.fromtimestamp(last_seen_ms / 1000):%H:%M:%S})"

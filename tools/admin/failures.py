@@ -24,7 +24,7 @@ class AdminError(Exception):
         self.hint = hint
 
 
-class AdminErrorWithKind(AdminError):
+class ClassifiedAdminError(AdminError):
     """A failure whose `kind` is included in the JSON output, for use in scripts."""
 
     def __init__(self, kind: str, text: str, hint: str) -> None:

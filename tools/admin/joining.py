@@ -64,7 +64,8 @@ def _leave_cluster_hint(connection: Connection, node_id: str, *, has_peers: bool
         )
     if connection.call_for_int("DBSIZE"):
         return _START_EMPTY_HINT
-    return f"it has no keys, so you can reset it: {connection.hint_cli_command_line('CLUSTER', 'RESET')}"
+    command = connection.hint_cli_command_line("CLUSTER", "RESET")
+    return f"it has no keys, so you can reset it: {command}"
 
 
 def read_location(connection: Connection) -> Location:

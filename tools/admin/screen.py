@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, TextIO
 
 from attrs import field, frozen
 
-from .failures import AdminError, AdminErrorWithKind
+from .failures import AdminError, ClassifiedAdminError
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -195,7 +195,7 @@ class CommandOutput:
         )
         print(f"  next: {escape_control_characters(failure.hint)}", file=sys.stderr, flush=True)
         error = {"text": failure.text, "next": failure.hint}
-        if isinstance(failure, AdminErrorWithKind):
+        if isinstance(failure, ClassifiedAdminError):
             error = {"kind": failure.kind, **error}
         self._print_if_json({"command": command, "ok": False, "error": error})
 

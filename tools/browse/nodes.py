@@ -114,7 +114,7 @@ class Node(Connection):
             if self.last_error is not None and time.monotonic() < self._retry_at_s:
                 raise UnreachableError(self.last_error.text, self.last_error.hint)
             try:
-                found = super().replies(commands)
+                found = super().call_pipeline(commands)
             except (UnreachableError, ReplyError) as failure:
                 self.last_error, self._retry_at_s = (
                     failure,

@@ -101,7 +101,7 @@ class _LockLease:
         channel = self.cache_state.store.key_watches.pubsub_channel
         self.token = b"%b:%b:%d" % (channel, new_token().hex().encode(), self.duration_ms)
 
-    def start_offset(self, granted_at: float) -> float:
+    def begin(self, granted_at: float) -> float:
         """Set the deadline of the block, and return it."""
         self.critical_section_scope.deadline = deadline = granted_at + self.duration_ms / 1000 * (
             1 - _LEASE_SAFETY_MARGIN
@@ -117,7 +117,7 @@ class _LockLease:
             reply = await self._run_script(ACQUIRE_SCRIPT, replicas)
             match reply:
                 case bytes(fence) if fence.isdigit():
-                    self.start_offset(requested_at)
+                    self.begin(requested_at)
                     return int(fence)
                 case [int(lease_remaining_ms), bytes(time)] if time.isdigit():
                     pause_ms = (
@@ -135,7 +135,7 @@ class _LockLease:
                 # The message may have been delayed, but its token shows when the lease started.
                 waited_s = (int(watch.message) - int(time)) / 1e6
                 now = anyio.current_time()
-                if waited_s > 0 and now < self.start_offset(min(requested_at + waited_s, now)):
+                if waited_s > 0 and now < self.begin(min(requested_at + waited_s, now)):
                     return int(watch.message)
 
     async def renew(self) -> None:
@@ -153,7 +153,7 @@ class _LockLease:
                         await self.cache_state.store.call(key, command, use=SUBSCRIBE_LINK_NAME)
                         == 1
                     ):
-                        self.start_offset(requested_at)
+                        self.begin(requested_at)
                     elif self.is_held:
                         self.critical_section_scope.cancel()
                 except CacheError as failure:

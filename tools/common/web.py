@@ -135,7 +135,7 @@ class WebServer:
 
     # --- in the server thread ---------------------------------------------------------------------
 
-    def start_offset(self, nursery: trio.Nursery) -> None:
+    def begin(self, nursery: trio.Nursery) -> None:
         """Start background tasks. Subclasses may override this."""
 
     async def handle_request(self, request: Request) -> Response | StreamingResponse:
@@ -151,7 +151,7 @@ class WebServer:
         self._connection_count = 0
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            self.start_offset(nursery)
+            self.begin(nursery)
             listeners = [
                 trio.SocketListener(trio.socket.from_stdlib_socket(listener))
                 for listener in self._listeners

@@ -36,5 +36,5 @@ class FillableDisk(Disk):
     def exit_on_write_failure(self) -> NoReturn:
         """Stop the node without affecting a program that embeds it."""
         if self._has_own_process:
-            super().give_up()
+            super().exit_on_write_failure()
         raise NodeAborted

@@ -171,7 +171,7 @@ class EmbeddableServer(Server):
             # Only the plain TCP port is closed. TLS and Unix sockets hang up without a reply, and
             # the HTTP port responds with an error.
             return ""
-        refusal = super().admit(client)
+        refusal = super().client_rejection_error(client)
         is_protected = (
             self.config.protected_mode and self.machine.accounts.allows_passwordless_login
         )
@@ -267,7 +267,7 @@ class EmbeddableServer(Server):
                 options = ShutdownOptions(
                     save=False, is_forced=True, skips_waiting_for_replicas=True
                 )
-                self.machine.parts[Shutdown].start_offset(options)
+                self.machine.parts[Shutdown].begin(options)
 
     @cached_property
     def _commands_requiring_restart(self) -> list[Command]:
@@ -323,9 +323,7 @@ class EmbeddableServer(Server):
                 raise LocalServerError("the data was not saved, because a script was still running")
             return
         try:
-            self.machine.parts[Shutdown].start_offset(
-                ShutdownOptions(skips_waiting_for_replicas=True)
-            )
+            self.machine.parts[Shutdown].begin(ShutdownOptions(skips_waiting_for_replicas=True))
         except CommandError:
             raise LocalServerError(f"the data was not saved; see {self.config.logfile}") from None
 

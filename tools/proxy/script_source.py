@@ -133,7 +133,7 @@ def _encode_key_spec(spec: KeySpec) -> str:
     * `s`: the keys after STREAMS, searching from the given position.
     * `o`: the values of options that take a key, searching from the given position.
     """
-    match spec.start_offset, spec.find:
+    match spec.begin_search, spec.find:
         case BeginIndex(first), FindRange(last, step, 0):
             return f"r{first}:{last if last < 0 else first + last}:{step}"
         case BeginIndex(first), FindKeyNumber(number, key, step):

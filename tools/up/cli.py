@@ -95,7 +95,8 @@ def make_parser() -> argparse.ArgumentParser:
     )
     add(
         "--name",
-        help=f"name of the cluster, for running several side by side; default: {DEFAULT_CLUSTER_NAME}",
+        help="name of the cluster, for running several side by side; "
+        f"default: {DEFAULT_CLUSTER_NAME}",
     )
     add("--detach", action="store_true", help="run in the background until 'clustrio down'")
     add(

@@ -144,7 +144,7 @@ cdef class Call(CallBase):
                     or self.store.clock.is_loading)
 
     cdef int count_expired_key(self) except -1:
-        self.store.count_expired(1)
+        self.store.on_keys_expired(1)
         return 0
 
     cdef inline bint is_in_script(self) noexcept:
@@ -386,7 +386,7 @@ cdef class Call(CallBase):
         if entry.shape & OBJECT:
             value = <object>reference_of(entry).value
             if is_large(value):
-                self.client.context.garbage.free_later(value)
+                self.client.context.lazy_free.free_later(value)
         self.store.drop(&self.first.position)
         self.report_change(c"g", event, 1)
         return True

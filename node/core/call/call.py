@@ -290,7 +290,7 @@ class Call:
 
     def count_expired_key(self) -> None:
         """Increment `expired_keys` in INFO stats."""
-        self._store.count_expired(1)
+        self._store.on_keys_expired(1)
 
     def is_in_script(self) -> bool:
         """Return whether a script is running, so the reply must be the same on all nodes."""

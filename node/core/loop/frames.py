@@ -94,7 +94,7 @@ class ScriptState:
         )
         self.started_ns, self._allows_cross_slot = 0, False
 
-    def start_offset(
+    def begin(
         self, session: SessionBase, name: bytes, args: list[bytes], rules: Any, first_key: int
     ) -> None:
         """Start a script. If `first_key` isn't 0, that argument may determine the slot."""
@@ -162,7 +162,7 @@ class LuaState:
         protocol: int = 2 if session.encoder is self.encoder else 3
         may_block: bool = session.may_block
         database, encoder = session.db, session.encoder
-        state.start_offset(session, name, args, rules, 3 if keys else 0)
+        state.begin(session, name, args, rules, 3 if keys else 0)
         state.is_function = self.runs_library_functions
         session.may_block, session.encoder = False, self.encoder
         effects.nesting_depth += 1
@@ -239,8 +239,10 @@ class EvalCommand:
             script.is_recently_used = True
         if session.gated or not script.has_no_flags:
             self.check_can_start(session, script)
-        rules = script.read_only_rules if self.is_read_only else script.rules
-        return script.lua.evaluate(session, script.number, script.sha, args, keys, rules)
+        rules = script.read_only_permissions if self.is_read_only else script.command_rules
+        return script.lua.evaluate(
+            session, script.index_in_lua_state, script.sha, args, keys, rules
+        )
 
 
 class ExecCommand:
@@ -290,7 +292,7 @@ class ExtensionFrame:
     has_declared_no_change: bool
     #: Whether it is in the middle of a `call`.
     is_in_nested_command: bool
-    #: Whether the run time is being monitored. If not, `start_offset` calls `on_unmonitored`.
+    #: Whether the run time is being monitored. If not, `begin` calls `on_unmonitored`.
     is_run_time_monitored: bool
 
     def __init__(self) -> None:
@@ -299,7 +301,7 @@ class ExtensionFrame:
         self.has_declared_no_change = self.is_in_nested_command = False
         self.is_run_time_monitored = True
 
-    def start_offset(self, session: SessionBase, function: Callable[..., Any]) -> int:
+    def begin(self, session: SessionBase, function: Callable[..., Any]) -> int:
         """Record the start of a function, and return the time in nanoseconds."""
         if self.function is None:
             self.command_number += 1
@@ -395,7 +397,7 @@ class SingleValueCommandBase:
             value = self.value_if_missing_or_wrong_type(value)
         arguments = self.arg_reader.read(args)
         arguments.insert(0, value)
-        started_ns: int = frame.start_offset(session, function)
+        started_ns: int = frame.begin(session, function)
         try:
             result = function(*arguments)
         except Exception as failure:
@@ -454,9 +456,7 @@ class ScriptLikeCommand:
         # A script may have called this command.
         is_outermost = self.script_state.session is None
         if is_outermost:
-            self.script_state.start_offset(
-                session, args[0], args, self.command_rules, self.first_key
-            )
+            self.script_state.begin(session, args[0], args, self.command_rules, self.first_key)
         may_block, session.may_block = session.may_block, False
         session.db.effects.depth += 1
         return session.db, may_block, is_outermost, self._frame.begin(session, self.function)

@@ -139,11 +139,11 @@ cdef class HeldReplies:
 
     # --- holding ----------------------------------------------------------------------------------
 
-    def offsets_at_pass_end(self):
+    def end_pass(self):
         """Ask the guard which offset the replies of this pass must wait for."""
         cdef int64_t end, min_required
         cdef WritingPass waiting
-        end, min_required = self.guard.offsets_at_pass_end()
+        end, min_required = self.guard.end_pass()
         if end > self.end_offset:
             self.end_offset = end
             self.newest += 1

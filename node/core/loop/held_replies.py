@@ -21,7 +21,7 @@ from typing import Any, Protocol
 class DurabilityGuard(Protocol):
     """Determines which part of the replication stream is safe."""
 
-    def offsets_at_pass_end(self) -> tuple[int, int]:
+    def end_pass(self) -> tuple[int, int]:
         """Return the replication offset, and the minimum offset that replies must wait for.
 
         This is called after each pass whose replies depend on data, once its writes are in the AOF
@@ -53,9 +53,9 @@ class HeldReplies:
         """Whether `take_released` would return anything."""
         return bool(self._unreleased_passes) and self._unreleased_passes[0][0] <= self._safe_offset
 
-    def offsets_at_pass_end(self) -> None:
+    def end_pass(self) -> None:
         """Ask the guard which offset the replies of this pass must wait for."""
-        end, _ = self._guard.offsets_at_pass_end()
+        end, _ = self._guard.end_pass()
         if end > self.end_offset:
             self.end_offset = end
             self._newest_pass += 1

@@ -388,7 +388,8 @@ cdef class Loop(Requests):
         if (budget.eviction_order < 0 or budget.used_bytes != store.used_bytes or store.is_replica
                 or self.effects.wants_events or self.effects.wants_full_effects
                 or budget._is_fragmented() or HEAP.is_out_of_memory
-                or (store.codec is not None and store.codec.uncompressed_written_bytes > store.codec.uncompressed_written_max_bytes)):
+                or (store.codec is not None and store.codec.uncompressed_written_bytes
+                    > store.codec.uncompressed_written_max_bytes)):
             return False
         for count in range(EVICTIONS_PER_REQUEST_MAX):
             victim = store.choose_victim(
@@ -444,11 +445,12 @@ cdef class Loop(Requests):
         cdef int64_t nanoseconds = now_ns() - started
         self._advance_clock(started + nanoseconds)
         if client.wait is not None:
-            client.wait.call, client.wait.nanoseconds = (command, args), nanoseconds
+            client.wait.waiting_request = command, args
+            client.wait.command_time_ns = nanoseconds
             return may_continue
         command.statistics.count(nanoseconds, 1)
         if nanoseconds >= SLOW_NS:
-            self.owner.on_slow(client, command, args, nanoseconds)
+            self.owner.on_slow_command(client, command, args, nanoseconds)
         return may_continue
 
     cdef int64_t _count_slow(
@@ -458,7 +460,7 @@ cdef class Loop(Requests):
         cdef int64_t ended = count_calls(command, started, calls)
         self._advance_clock(ended)
         if ended - started >= SLOW_NS:
-            self.owner.on_slow(client, command, self._arguments(count), ended - started)
+            self.owner.on_slow_command(client, command, self._arguments(count), ended - started)
         return ended
 
     cdef bint _call(self, SessionBase client, CommandBase command, list args) except -1:
@@ -617,7 +619,7 @@ cdef class Loop(Requests):
 
     cdef inline void _refresh_clock(self) noexcept:
         if self.clock.reads_time_through_python:
-            self.clock.catch_up()
+            self.clock.refresh_time()
         else:
             self.clock.now_ms = unix_time_ns() // 1000000 + self.clock.advanced_by_ms
         self.clock.monotonic_ms = now_ns() // 1000000
@@ -628,7 +630,7 @@ cdef class Loop(Requests):
         if (monotonic_ns >= self.next_ms_ns and self.clock.is_system_clock
                 and not self.effects.nesting_depth):
             if self.clock.reads_time_through_python:
-                self.clock.catch_up()
+                self.clock.refresh_time()
                 self.next_ms_ns = monotonic_ns + 1000000 - monotonic_ns % 1000000
                 return
             unix_ns = unix_time_ns()
@@ -825,7 +827,7 @@ cdef class Loop(Requests):
             plane.before_sending_replies()
         if self.held_replies is not None and self._any_reply_depends_on_data(
                 plane.clients_with_output):
-            self.held_replies.offsets_at_pass_end()
+            self.held_replies.end_pass()
         if clients:
             self._add_push_messages(plane.clients_with_output)
         return 0
@@ -872,7 +874,8 @@ cdef class Loop(Requests):
         for client in awake:
             if (not client.is_direct or client.state >= DRAINING
                     or client.non_resp_handler is not None
-                    or client.backlog or client.stream.unread or client.stream.held):
+                    or client.backlog or client.stream.has_unparsed_input
+                    or client.stream.held_input):
                 return 0
         # Send messages before replies, so that their receivers can start working sooner.
         self.first = first

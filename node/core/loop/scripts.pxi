@@ -147,7 +147,7 @@ cdef class ScriptCaller:
         elif self._run_native(L, count):
             size = loop.replies.size - start
             loop.replies.size = start
-            if size > DECODED_REPLY_MAX_BYTES and not self.calls.has_room(size):
+            if size > DECODED_REPLY_MAX_BYTES and not self.calls.has_lua_memory_for(size):
                 raise NO_MEMORY_FOR_REPLY
             return push_reply(L, loop.replies.at + start, size)
         else:
@@ -229,7 +229,7 @@ cdef int call_from_lua(void *L) noexcept with gil:
     try:
         return caller._call(L)
     except Exception as failure:
-        reply = caller.calls.on_failure(failure)
+        reply = caller.calls.error_reply_for(failure)
         lua.pushnil(L)
         lua.pushlstring(L, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
         return 2

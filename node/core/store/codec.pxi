@@ -143,7 +143,7 @@ cdef class DictionaryUsage:
         cdef size_t header = block.size << 3 | LAST_COMPRESSED_BLOCK
         cdef bytes value
         if not self.is_direct:
-            return self.dictionary.expand(PyBytes_FromStringAndSize(block.at, block.size), size)
+            return self.dictionary.decompress(PyBytes_FromStringAndSize(block.at, block.size), size)
         value = PyBytes_FromStringAndSize(NULL, size)
         memcpy(FRAME, <const char *>b"\x28\xb5\x2f\xfd\xa0\0\0\0\0", 9)
         FRAME[5], FRAME[6] = <char>size, <char>(size >> 8)
@@ -158,7 +158,8 @@ cdef class DictionaryUsage:
 @cython.final
 cdef class Codec:
     cdef readonly DictionaryUsage current_dictionary
-    cdef public int64_t compress_above_bytes, decompress_below_bytes, uncompressed_written_bytes, uncompressed_written_max_bytes
+    cdef public int64_t compress_above_bytes, decompress_below_bytes
+    cdef public int64_t uncompressed_written_bytes, uncompressed_written_max_bytes
     cdef public bint compresses_everything
     cdef public int64_t candidate_input_bytes, stored_bytes, compressions, expansions, thaws
     cdef public int64_t compressing_ns, expanding_ns

@@ -42,7 +42,7 @@ cdef bint rename_or_copy_key(Call call, Store target, bint is_copy, bint may_rep
             raise EXPIRED_KEY_ERROR
         return store.rename_move_or_copy_key(
             slice_to_bytes(call.args[1]), target, slice_to_bytes(call.args[2]),
-            "copy" if is_copy else "rename", call.client.context.garbage if may_replace else None)
+            "copy" if is_copy else "rename", call.client.context.lazy_free if may_replace else None)
     store.write(&new.position, new.key.at, new.key.size, value_of(entry), value_size(entry),
                 expiry_of(entry), entry.shape & (KIND_MASK | COMPRESSED))
     if store.adaptive_policy is None:

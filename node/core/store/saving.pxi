@@ -37,7 +37,7 @@ cdef class SnapshotStore(AccessStats):
 
     cdef int _preserve(self, EntryRef *entry_ref, bint may_change) except -1:
         cdef Buffer buffer
-        texts = None if self.saver is None else self.saver.texts
+        texts = None if self.saver is None else self.saver.long_string_encoder
         if texts is not None and is_inline_string(entry_ref.entry):
             memset(&buffer, 0, sizeof(buffer))
             try:

@@ -161,7 +161,8 @@ cdef class Table:
         return <int64_t>(siphash64(key, size, self.secret) >> 1) ^ self.database_hash_salt
 
     cdef inline bint is_in_reuse_sample(self, EntryRef *entry_ref) noexcept:
-        return self.reuse_sample is not None and entry_ref.hash < self.reuse_sample.sampling_hash_threshold
+        return (self.reuse_sample is not None
+                and entry_ref.hash < self.reuse_sample.sampling_hash_threshold)
 
     def contains_even_if_expired(self, bytes key):
         return self.find_object(key).entry != NULL

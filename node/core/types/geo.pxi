@@ -219,7 +219,7 @@ cdef class GeoSearch:
         for index in range(self.result_count):
             position = position_of(self.found[index].score)
             positions.append((position.longitude, position.latitude))
-        for index, is_inside in enumerate(self.polygon.edges.enclosed(positions)):
+        for index, is_inside in enumerate(self.polygon.edges.inside_flags(positions)):
             if is_inside:
                 self.found[size] = self.found[index]
                 size += 1

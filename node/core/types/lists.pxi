@@ -51,7 +51,8 @@ cdef class ListValue(Blocks):
 
     @property
     def encoding(self):
-        return b"quicklist" if self.is_quicklist or not self.limits.has_listpack_lists else b"listpack"
+        is_listpack = self.limits.has_listpack_lists and not self.is_quicklist
+        return b"listpack" if is_listpack else b"quicklist"
 
     # --- packing, copying and iteration -----------------------------------------------------------
 

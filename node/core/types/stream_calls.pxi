@@ -94,7 +94,8 @@ cdef object missing_group_error(Call call, int64_t key, int64_t group):
 
 @cython.final
 cdef class StreamOptions:
-    cdef int64_t id_or_first_key_index, trim_strategy, trim_maxlen, trim_limit, reference_policy, idmp_arg_index
+    cdef int64_t id_or_first_key_index, trim_strategy, trim_maxlen, trim_limit
+    cdef int64_t reference_policy, idmp_arg_index
     cdef int64_t key_count, count, reply_entries_left, size_left, group_arg_index, claim_min_idle_ms
     cdef StreamId given_id, trim_minid
     cdef bint is_approximate, may_create_stream, may_block, needs_no_ack, has_read_entries, is_full
@@ -137,7 +138,7 @@ cdef StreamId find_idempotent_duplicate(
 cdef int record_idempotency_id(
         Call call, StreamValue stream, int64_t producer, int64_t first, StreamId entry_id
 ) except -1:
-    cdef bytes name = producers_of(stream).note(all_args(call), producer, first, entry_id)
+    cdef bytes name = producers_of(stream).record_xadd(all_args(call), producer, first, entry_id)
     cdef Slice text
     stream.set_idempotent_producers(stream.producers)
     text.at, text.size = PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name)

@@ -48,7 +48,7 @@ def _uniform_key_access(command: CommandSpec) -> KeyAccess | None:
     if len(specs) != 1 or command.key_access_of_request is not None:
         return None
     spec = specs[0]
-    is_plain = isinstance(spec.start_offset, BeginIndex) and isinstance(spec.find, FindRange)
+    is_plain = isinstance(spec.begin_search, BeginIndex) and isinstance(spec.find, FindRange)
     if not is_plain or spec.has_flag("NOT_KEY") or spec.custom_finder is not None:
         return None
     return key_spec_access(spec)

@@ -178,7 +178,8 @@ class NumericRange(QueryNode):
         )
         return [
             "NUMERIC "
-            f"{{{self.low:f} {first} @{decode_for_display(self.field_name)} {second} {self.high:f}}}"
+            f"{{{self.low:f} {first} @{decode_for_display(self.field_name)} "
+            f"{second} {self.high:f}}}"
         ]
 
 
@@ -216,7 +217,7 @@ class CandidateCheckingNode(QueryNode):
         raise NotImplementedError
 
     def precompute_matches(self, search: SearchContext) -> Suspendable[None]:
-        yield from super().prepare(search)
+        yield from super().precompute_matches(search)
         candidates = [*self.candidates(search)]
         charge_for_result_entries(len(candidates))
         yield from run_in_batches(candidates, lambda batch: self._check_candidates(search, batch))
@@ -267,7 +268,8 @@ class GeoRadius(CandidateCheckingNode):
         )
         return [
             "GEO "
-            f"{decode_for_display(self.field_name)}:{{{longitude:f},{latitude:f} --> {radius_text}}}"
+            f"{decode_for_display(self.field_name)}:{{{longitude:f},{latitude:f} "
+            f"--> {radius_text}}}"
         ]
 
 

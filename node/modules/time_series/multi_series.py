@@ -307,7 +307,10 @@ def _run_mrange(subcommand: bytes, args: Sequence[bytes]) -> Generator[Any, Any,
 _LABEL_FILTER_SYNTAX: Final = (
     "[WITHLABELS|SELECTED_LABELS label...] FILTER filterexpr... [GROUPBY grouplabel REDUCE reducer]"
 )
-_MRANGE_SYNTAX: Final = f"fromtimestamp:integer totimestamp:integer {RANGE_SYNTAX}{BUCKET_SYNTAX} {_LABEL_FILTER_SYNTAX}"
+_MRANGE_SYNTAX: Final = (
+    f"fromtimestamp:integer totimestamp:integer {RANGE_SYNTAX}{BUCKET_SYNTAX} "
+    f"{_LABEL_FILTER_SYNTAX}"
+)
 
 
 @command(f"TS.MRANGE {_MRANGE_SYNTAX}", "readonly", complexity="O(N), N samples")

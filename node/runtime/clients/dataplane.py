@@ -566,7 +566,7 @@ class DataPlane(DataPlaneBase):
         if held is not None and (
             loop.needs_guard or any(each.reply_depends_on_pass for each, _ in replies)
         ):
-            held.offsets_at_pass_end()
+            held.end_pass()
         self._queue_unsent(loop.send())
         if self._output_limits.must_check_before_sending:
             self._close_clients_over_output_limit()

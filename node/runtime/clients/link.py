@@ -25,7 +25,7 @@ async def authenticate(stream: trio.abc.Stream, introduction: OutboundHandshake)
     Raises NodeAuthError or trio.BrokenResourceError.
     """
     try:
-        request = introduction.start_offset()
+        request = introduction.begin()
         while request:
             await stream.send_all(request)
             line = b""

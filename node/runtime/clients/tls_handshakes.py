@@ -126,7 +126,7 @@ class TlsHandshakeQueue:
         self._fail(oldest, ConnectionAbortedError("another client needs the connection"))
         return True
 
-    def start_offset(
+    def begin(
         self, peer: sockets.Socket, context: ssl.SSLContext, on_done: Callable[[TlsSocket], None]
     ) -> None:
         """Start a handshake with a new peer, as the server."""

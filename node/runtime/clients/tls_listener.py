@@ -179,9 +179,7 @@ class TlsServer:
             try:
                 await trio.lowlevel.wait_readable(listener)
                 for _ in range(_ACCEPT_BATCH_SIZE):
-                    self.start_offset(
-                        self.handshake_queue, listener.accept()[0], self._register_client
-                    )
+                    self.begin(self.handshake_queue, listener.accept()[0], self._register_client)
             except trio.ClosedResourceError:
                 return
             except (BlockingIOError, ConnectionError):
@@ -190,7 +188,7 @@ class TlsServer:
                 failures.report(failure)
                 await trio.sleep(_ACCEPT_ERROR_PAUSE_S)
 
-    def start_offset(
+    def begin(
         self,
         handshakes: TlsHandshakeQueue,
         peer: sockets.Socket,
@@ -205,9 +203,7 @@ class TlsServer:
             machine.parts[RequestStats].connections_rejected += 1
             peer.close()
             return
-        handshakes.start_offset(
-            peer, self.contexts.server, partial(self._finish_handshake, on_done)
-        )
+        handshakes.begin(peer, self.contexts.server, partial(self._finish_handshake, on_done))
 
     def _drop_stalled_peer(self) -> bool:
         """Disconnect a peer that is slow to authenticate, and return whether there was one."""

@@ -121,7 +121,7 @@ class KeySender:
 
     # --- one transfer ----------------------------------------------------------------------------
 
-    def start_offset(self, transfer: KeyTransfer) -> None:
+    def begin(self, transfer: KeyTransfer) -> None:
         """Start a transfer."""
         self._send_channel.send_nowait(transfer)
         self._plane.scheduler.call_soon()

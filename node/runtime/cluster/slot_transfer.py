@@ -103,7 +103,7 @@ class SlotSender:
         machine.parts[SlotMigrationCoordinator].set_transport(self)
         self._library_fetcher = LibraryFetcher(machine, plane, self._connect)
 
-    def start_offset(self, job: SlotMigrationJob) -> None:
+    def begin(self, job: SlotMigrationJob) -> None:
         """Start an export, or ask the source of an import to start one."""
         self._send_channel.send_nowait(job)
 

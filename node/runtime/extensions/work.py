@@ -76,7 +76,7 @@ class ExtensionJobRunner:
             while self._links:
                 self._links.popitem()[1].close()
 
-    def start_offset(
+    def begin(
         self, session: Session, job: ThreadJob | AllShardsRequest, done: DoneCallback
     ) -> None:
         """Start the job and call `done` when it finishes. Raise CommandError if overloaded."""
@@ -89,7 +89,7 @@ class ExtensionJobRunner:
         elif job is NO_OP_YIELD_JOB:
             finish(None, None)
         else:
-            self._threads.start_offset(partial(job.function, *job.arguments), finish)
+            self._threads.begin(partial(job.function, *job.arguments), finish)
         self._queued_job_count += 1
 
     def _schedule_resume(

@@ -141,7 +141,7 @@ class AofSyncer:
         files.holds_replies_until_fsync = holds_replies
         self._reply_sender.set_reply_hold_guard(self if holds_replies else None)
 
-    def offsets_at_pass_end(self) -> tuple[int, int]:
+    def end_pass(self) -> tuple[int, int]:
         """Return the AOF position that must be on disk before this pass's replies are sent."""
         return self._files.buffer.total_appended_bytes, 0
 
@@ -168,7 +168,7 @@ class AofSyncer:
         if self._is_closed:
             self._on_synced(job(), None)
         else:
-            self._thread.start_offset(job, self._on_synced)
+            self._thread.begin(job, self._on_synced)
 
     def _on_synced(self, result: tuple[str | None, int], bug: BaseException | None) -> None:
         if bug is not None:

@@ -57,7 +57,7 @@ class BackgroundSaver:
             SpillFiles(machine, disk, self.close_file_in_background)
         )
 
-    def start_offset(
+    def begin(
         self, kind: BackgroundSaveKind, on_end: CompletionCallback, *, feeds_replicas: bool = False
     ) -> None:
         """Start a run.
@@ -84,7 +84,7 @@ class BackgroundSaver:
         """Start the snapshot. The caller must consume its bytes and then call `finish`."""
         run = self._current_run
         assert run is not None
-        run.snapshot = self._machine.snapshots.start_offset(layout, on_step)
+        run.snapshot = self._machine.snapshots.begin(layout, on_step)
         self._machine.persistence.track_snapshot_progress(run.snapshot)
         return run.snapshot
 
@@ -163,7 +163,7 @@ class BackgroundSaver:
                 self.finish(failure)
 
         assert self._thread is not None
-        self._thread.start_offset(work, done)
+        self._thread.begin(work, done)
 
     def finish(self, failure: BaseException | None = None) -> None:
         """End the run, if there is one. Afterwards, its file is either installed or deleted."""
@@ -190,7 +190,7 @@ class BackgroundSaver:
         if self._thread is None:
             files.close(descriptor)
         else:
-            self._thread.start_offset(partial(files.close, descriptor), lambda *_: None)
+            self._thread.begin(partial(files.close, descriptor), lambda *_: None)
 
     def close(self) -> None:
         """Stop the thread and then the run, so that the run can't submit more jobs."""

@@ -91,7 +91,7 @@ class DataLoader:
         if not cluster.core.state.replicas_of(cluster.core.state.myself):
             return
         # Clients and replicas must not see the incomplete data.
-        machine.loading.start_offset(0, "corrupt files")
+        machine.loading.begin(0, "corrupt files")
         on_slow_or_done()
         with trio.move_on_after(_DETECT_REPLACEMENT_WAIT_S):
             while cluster.my_primary_id is None:  # noqa: ASYNC110
@@ -139,13 +139,13 @@ class DataLoader:
                 for each in aof.manifest.files()
             )
             if not aof.manifest.is_empty:
-                machine.loading.start_offset(total_bytes, config.appenddirname)
+                machine.loading.begin(total_bytes, config.appenddirname)
                 yield from load_aof(machine, aof.manifest, config.appenddirname, aof.disk)
                 self._log.notice(
                     f"DB loaded from append only file: {self._elapsed_s():.3f} seconds"
                 )
         elif files.exists(path):
-            machine.loading.start_offset(files.size_of(path), path)
+            machine.loading.begin(files.size_of(path), path)
             # A cluster primary only deletes keys once it is known to have the newest data.
             is_standalone_primary = config.replicaof is None and machine.cluster is None
             yield from load_snapshot(machine, path, drop_expired=is_standalone_primary)
@@ -185,7 +185,7 @@ class DataLoader:
         try:
             if flush:
                 self._clear_data()
-            machine.loading.start_offset(0, "DEBUG")
+            machine.loading.begin(0, "DEBUG")
             for _ in load():
                 machine.parts[NodeContext].load_compressor.compress_until_chunk_fits()
         except (LoadError, OSError) as failure:

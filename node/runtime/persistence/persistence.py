@@ -169,7 +169,7 @@ class ServerPersistence:
     def save_in_background(self, on_end: Callable[[bool], object] = bool) -> None:
         """Start writing a snapshot file. `on_end` is called with whether it succeeded."""
         config = self._machine.config
-        self.background_saver.start_offset(
+        self.background_saver.begin(
             BackgroundSaveKind.SNAPSHOT, partial(self._on_background_save_ended, on_end)
         )
         self._log.notice("Background saving started")
@@ -212,7 +212,7 @@ class ServerPersistence:
             state.rewrite_stats.record_failure()
             return False
         state.rewrite_stats.count += 1
-        self.background_saver.start_offset(
+        self.background_saver.begin(
             BackgroundSaveKind.REWRITE, partial(self._on_rewrite_ended, increment)
         )
         self._log.notice("Background append only file rewriting started")

@@ -313,7 +313,7 @@ class FullSyncReceiver:
         if machine.replication.durable_hooks is not None:
             machine.replication.durable_hooks.on_data_flushed()
         self._clear_data()
-        machine.loading.start_offset(total_bytes, "primary")
+        machine.loading.begin(total_bytes, "primary")
         try:
             sink, file = await self._load(chunks, machine.keyspace, machine.functions, file)
         except BaseException:
@@ -345,7 +345,7 @@ class FullSyncReceiver:
         else:
             # The old data has a different replication history, so it must not be served as the
             # primary's.
-            machine.loading.start_offset(total_bytes, "primary")
+            machine.loading.begin(total_bytes, "primary")
         if old_mib := live_keyspace.budget.used_bytes >> 20:
             reason = (
                 "repl-diskless-load is swapdb"

@@ -203,7 +203,7 @@ class FullSyncSender:
             state.record_background_save_end()
             self._snapshot_progress_event.set()
 
-        self._saver.start_offset(BackgroundSaveKind.SNAPSHOT, on_end, feeds_replicas=True)
+        self._saver.begin(BackgroundSaveKind.SNAPSHOT, on_end, feeds_replicas=True)
         run, snapshot = state.background_save, self._saver.stream_snapshot(layout, on_step)
         try:
             await self._send_chunk(peers, b"$EOF:%b\r\n" % mark)

@@ -379,7 +379,7 @@ class ReplicaLink:
             is_failover=replication.is_failing_over,
             member=replication.durable_hooks,
         )
-        await connection.send(handshake.start_offset())
+        await connection.send(handshake.begin())
         while True:
             answer = handshake.on_line(await connection.read_line())
             if isinstance(answer, PartialResync | FullResync):

@@ -5,7 +5,7 @@ import random
 import pytest
 from attrs import evolve
 
-from clustrio.tools.admin.failures import AdminErrorWithKind
+from clustrio.tools.admin.failures import ClassifiedAdminError
 from clustrio.tools.admin.importing import backlog as limits
 from clustrio.tools.admin.importing.backlog import UNKNOWN_TIME, Backlog, batch_by_size
 from clustrio.tools.admin.importing.marker import (
@@ -135,7 +135,7 @@ def test_follower_resumes_only_unfinished_import_from_same_source(
     check_resumable(
         ImportMarker("old:1", "id", request="token", obstacle="busy"), "old:1", "2 keys"
     )
-    with pytest.raises(AdminErrorWithKind) as raised:
+    with pytest.raises(ClassifiedAdminError) as raised:
         check_resumable(marker, "old:1", "2 keys")
     assert raised.value.kind == kind
 

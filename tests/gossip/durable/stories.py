@@ -88,7 +88,7 @@ class World(Simulated):
         if answer[0].client in self.pending_requests:
             reply = Reply(answer[0].client, answer[1])
             self.recorded_events.append((self.queue.now, node.name, reply))
-        super().on_answer(node, answer)
+        super().on_reply(node, answer)
 
     def close_clients(self, clients: set[int]) -> None:
         for client in sorted(clients & self.pending_requests.keys()):

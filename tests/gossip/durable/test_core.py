@@ -30,7 +30,7 @@ HISTORY = (ConfigEntry(0, 10, ShardConfig(ConfigVersion(1, 1), ("a", "b", "c"), 
 
 
 class NoImports:
-    def has_finished_full_sync(self, copy_id: str) -> bool:
+    def has_all_migrated_keys(self, copy_id: str) -> bool:
         return False
 
 

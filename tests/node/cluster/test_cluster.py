@@ -99,7 +99,7 @@ def test_info_mem_cluster_links_reports_buffered_bus_bytes() -> None:
 @pytest.mark.parametrize("view", ["SLOTS", "SHARDS", "NODES", "INFO", "MYID", "MYSHARDID"])
 def test_cluster_topology_commands_work_while_loading(view: str) -> None:
     node = node_serving_slots([0])
-    node.machine.loading.start_offset(1000, "dump.rdb")
+    node.machine.loading.begin(1000, "dump.rdb")
     assert not isinstance(node.call("CLUSTER", view), Failure)
 
 

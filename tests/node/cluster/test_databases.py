@@ -78,7 +78,7 @@ def test_slot_migration_moves_keys_of_all_databases() -> None:
     fill_several_databases(pair)
     before = values_by_database(pair.a)
     assert list(before) == [0, 1, 3]
-    pair.start_offset()
+    pair.begin()
     pair.send_all_chunks()
     assert values_by_database(pair.b) == {}
     # Write during the migration, including to a database that was empty before.
@@ -109,7 +109,7 @@ def test_slot_migration_fails_if_target_has_too_few_databases() -> None:
     fill_several_databases(pair)
     pair.b.machine.keyspace.database_count = 2
     before = values_by_database(pair.a)
-    pair.start_offset()
+    pair.begin()
     assert pair.send_syncslots("KEYS", *pair.export.next_chunk()) == Failure(
         "ERR DB index is out of range"
     )
@@ -123,7 +123,7 @@ def test_slot_migration_propagates_each_key_with_its_database() -> None:
     fill_several_databases(pair)
     for node in (pair.a, pair.b):
         node.take_batches()
-    pair.start_offset()
+    pair.begin()
     pair.hand_over()
     for _ in range(3):
         pair.a.tick()

@@ -83,9 +83,9 @@ def shard_of(node: MemoryNode) -> Shard:
 
 def test_new_durable_primary_holds_replies_until_its_term_is_committed(node: MemoryNode) -> None:
     shard, offset = shard_of(node), node.machine.replication.offset
-    assert shard.offsets_at_pass_end() == (offset, offset)
+    assert shard.end_pass() == (offset, offset)
     shard.on_aof_written(offset)
-    assert shard.offsets_at_pass_end() == (offset, 0)
+    assert shard.end_pass() == (offset, 0)
 
 
 def test_durable_primary_is_ready_once_its_term_is_committed(node: MemoryNode) -> None:

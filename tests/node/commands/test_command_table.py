@@ -256,8 +256,8 @@ def test_command_argument_declarations_are_consistent_with_arity(spec: CommandSp
 @pytest.mark.parametrize("spec", COMMAND_SPECS.values(), ids=COMMAND_SPECS)
 def test_key_spec_positions_come_after_command_name(spec: CommandSpec) -> None:
     for keys in spec.key_specs:
-        if isinstance(keys.start_offset, BeginIndex):
-            assert keys.start_offset.position >= (2 if spec.parent else 1)
+        if isinstance(keys.begin_search, BeginIndex):
+            assert keys.begin_search.position >= (2 if spec.parent else 1)
 
 
 def test_command_info_reply_is_cached_per_protocol() -> None:

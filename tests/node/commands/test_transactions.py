@@ -265,7 +265,7 @@ def move_slot_with_setslot(pair: MigrationPair) -> None:
 
 
 def migrate_slot_atomically(pair: MigrationPair) -> None:
-    pair.start_offset(0, 0)
+    pair.begin(0, 0)
     pair.send_all_chunks()
     pair.hand_over()
 

@@ -162,7 +162,7 @@ def test_compiled_store_matches_pure_store_on_random_calls(
         assert (store.used_bytes, store.budget.used_bytes) == (0, 0)
     if compressing.codec is not None:
         assert compressing.codec.compressions
-        assert compressing.codec.usage() == (1, 0, 0)
+        assert compressing.codec.usage_stats() == (1, 0, 0)
 
 
 def test_store_key_order_depends_on_secret_half_of_seed() -> None:

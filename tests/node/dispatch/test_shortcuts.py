@@ -73,7 +73,7 @@ class ObstacleScenario:
             self.session.authenticated = False
             self.session.reevaluate_gating()
         elif self.obstacle == "snapshot":
-            machine.snapshots.start_offset(RdbLayout(RdbMetadata()), tuple, large_value_bytes=100)
+            machine.snapshots.begin(RdbLayout(RdbMetadata()), tuple, large_value_bytes=100)
         return None
 
 

@@ -157,7 +157,7 @@ def test_watch_callback_receives_changed_key_and_new_value(node: MemoryNode) -> 
 def test_watch_callback_receives_reset_and_all_keys_after_load(node: MemoryNode) -> None:
     node.call("SET", "seen:a", "1")
     RECORDED_CHANGES.clear()
-    node.machine.loading.start_offset(0, "a file")
+    node.machine.loading.begin(0, "a file")
     node.machine.loading.end()
     assert [*map(_change_as_tuple, RECORDED_CHANGES)] == [(0, None, None), (0, b"seen:a", b"1")]
     RECORDED_CHANGES.clear()

@@ -103,7 +103,7 @@ def test_many_single_slot_migrations_are_batched_into_one_notification() -> None
 def test_atomic_slot_migration_notifies_at_start_and_end() -> None:
     pair = MigrationPair()
     client, elsewhere = connect_subscribed_client(pair.a), connect_subscribed_client(pair.b)
-    pair.start_offset(0, 99)
+    pair.begin(0, 99)
     assert take_notifications(client) == [[b"SMIGRATING", b"0-99"]]
     pair.send_all_chunks()
     pair.hand_over()

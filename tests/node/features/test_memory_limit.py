@@ -149,7 +149,7 @@ def test_flushall_restarts_aof_rewrite_that_pins_much_of_maxmemory(
     writes = [("SET", number, bytes(10_000)) for number in range(count)]
     node.send(*writes)
     persistence.record_background_save_start(BackgroundSaveKind.REWRITE)
-    snapshot = node.machine.snapshots.start_offset(RdbLayout(RdbMetadata()), tuple)
+    snapshot = node.machine.snapshots.begin(RdbLayout(RdbMetadata()), tuple)
     persistence.track_snapshot_progress(snapshot)
     node.files.stop_saving = snapshot.abort
     assert node.send(("FLUSHALL",), *writes) == ["OK"] * (count + 1)

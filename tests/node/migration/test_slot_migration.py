@@ -51,7 +51,7 @@ def test_slot_migration_moves_all_keys_and_hides_them_until_handover() -> None:
     pair = MigrationPair()
     add_migrating_keys(pair.a, 30)
     before = stored_items(pair.a)
-    pair.start_offset()
+    pair.begin()
     assert_imported_keys_hidden(pair)
     pair.send_all_chunks()
     assert_imported_keys_hidden(pair)
@@ -73,7 +73,7 @@ def test_slot_migration_moves_all_keys_and_hides_them_until_handover() -> None:
 
 def test_migration_target_syncs_aof_before_taking_slots() -> None:
     pair = MigrationPair()
-    pair.start_offset()
+    pair.begin()
     table = pair.b.cluster.routing_state.table
     owners: list[str | None] = []
 
@@ -126,7 +126,7 @@ def test_writes_during_slot_migration_reach_target(seed: int) -> None:
 
     for _ in range(100):
         write()
-    pair.start_offset()
+    pair.begin()
     export = pair.export
     while not export.has_read_all_slots:
         # Keep the chunks small: once the time budget is used up, a chunk ends after its first key.
@@ -222,7 +222,7 @@ def test_flushed_migration_target_does_not_take_slots(command: str) -> None:
 def test_demoting_migration_target_ends_its_import() -> None:
     pair = MigrationPair()
     add_migrating_keys(pair.a, 10)
-    pair.start_offset()
+    pair.begin()
     pair.b.migration.on_demoted()
     assert pair.send_syncslots("KEYS", "a", 0, "") == Failure("ERR No such slot migration job")
     assert pair.link.session.closes_after_reply
@@ -231,7 +231,7 @@ def test_demoting_migration_target_ends_its_import() -> None:
 def test_steps_of_canceled_slot_migration_raise_error() -> None:
     """The cancellation and the target's reply may arrive at the same time."""
     pair = MigrationPair()
-    pair.start_offset()
+    pair.begin()
     pair.a.call("CLUSTER", "CANCELSLOTMIGRATIONS", "ALL")
     migration = pair.a.migration
     for step in (
@@ -250,7 +250,7 @@ def test_steps_of_canceled_slot_migration_raise_error() -> None:
 def test_slot_migration_cannot_be_canceled_after_handover_is_granted() -> None:
     pair = MigrationPair()
     add_migrating_keys(pair.a, 10)
-    pair.start_offset()
+    pair.begin()
     epoch = pair.send_syncslots("PREPARE")
     pair.a.migration.pause_slot_requests(pair.job)
     pair.send_all_chunks()
@@ -292,7 +292,7 @@ def test_syncslots_status_reports_success_of_finished_import() -> None:
 
 def test_migration_target_syncs_new_config_epoch_to_disk_on_finish() -> None:
     pair = MigrationPair()
-    pair.start_offset()
+    pair.begin()
     epoch = pair.send_syncslots("PREPARE")
     pair.b.bus.saved.clear()
     assert pair.send_syncslots("FINISH", epoch) == "OK"
@@ -303,7 +303,7 @@ def test_migration_target_syncs_new_config_epoch_to_disk_on_finish() -> None:
 
 def test_migration_source_does_not_bump_epoch_during_handover() -> None:
     pair = MigrationPair()
-    pair.start_offset()
+    pair.begin()
     epoch = pair.send_syncslots("PREPARE")
     pair.a.migration.pause_slot_requests(pair.job)
     pair.a.migration.grant_handover(pair.job, 5000)
@@ -332,7 +332,7 @@ def test_drop_foreign_keys_deletes_only_keys_of_unowned_slots() -> None:
 
 def test_second_migration_of_same_slot_is_rejected() -> None:
     pair = MigrationPair()
-    pair.start_offset()
+    pair.begin()
     args = ("SLOTSRANGE", 99, 100, "NODE", pair.b.id)
     assert pair.a.call("CLUSTER", "MIGRATESLOTS", *args) == Failure(
         "ERR I am already migrating slot 99."
@@ -346,7 +346,7 @@ def test_second_migration_of_same_slot_is_rejected() -> None:
 
 def test_slot_import_fails_on_key_outside_its_slots() -> None:
     pair = MigrationPair()
-    pair.start_offset()
+    pair.begin()
     reply = pair.send_syncslots("KEYS", "{foo}", 0, "x")
     assert reply == Failure("ERR A key is outside the slots of this migration")
     assert pair.b.last_job(MigrationDirection.IMPORT).state is JobState.FAILED
@@ -354,7 +354,7 @@ def test_slot_import_fails_on_key_outside_its_slots() -> None:
 
 def test_slot_import_fails_on_corrupt_payload() -> None:
     pair = MigrationPair()
-    pair.start_offset()
+    pair.begin()
     assert pair.send_syncslots("KEYS", migrating_key(0), 0, "nonsense") == Failure(
         "ERR The payload of a key is corrupt"
     )
@@ -365,7 +365,7 @@ def test_slot_export_sends_all_keys_even_if_always_over_time_budget() -> None:
     pair = MigrationPair()
     for number in range(20):
         pair.a.call("SET", migrating_key(number), "x")
-    pair.start_offset()
+    pair.begin()
     now_ns = 0
 
     def late() -> int:
@@ -385,7 +385,7 @@ def test_slot_export_chunks_are_bounded_in_keys_and_bytes() -> None:
     add_migrating_keys(pair.a, 200)
     for number in range(200, 240):
         pair.a.call("SET", migrating_key(number), "x" * 3000)
-    pair.start_offset()
+    pair.begin()
     chunks: list[list[bytes]] = []
     while chunk := pair.export.next_chunk():
         chunks.append(chunk)
@@ -400,7 +400,7 @@ def test_slot_export_of_many_changed_keys_is_not_quadratic() -> None:
     quadratic cost.
     """
     pair = MigrationPair()
-    pair.start_offset()
+    pair.begin()
     assert not pair.send_chunk()
     args = (arg for number in range(100_000) for arg in (f"{{{TAGS[0]}}}{number}", "x"))
     assert pair.a.call("MSET", *args) == "OK"
@@ -418,7 +418,7 @@ def test_slot_import_fails_when_target_is_out_of_memory() -> None:
         pair.a.call("SET", migrating_key(number), "x" * 2000)
     for number in range(20):
         pair.b.call("SET", f"{{foo}}{number}", "x" * 2000)
-    pair.start_offset()
+    pair.begin()
     args: list[bytes] = []
     while chunk := pair.export.next_chunk():
         args += chunk
@@ -431,7 +431,7 @@ def test_slot_import_fails_when_target_is_out_of_memory() -> None:
 
 def test_slot_import_fails_when_target_aof_buffer_is_full() -> None:
     pair = MigrationPair()
-    pair.start_offset()
+    pair.begin()
     pair.b.machine.persistence.aof_write_error = "No space left on device"
     pair.b.tick()
     assert not pair.b.last_job(MigrationDirection.IMPORT).has_ended
@@ -453,7 +453,7 @@ def test_cluster_info_counts_active_migrations_and_slot_trims() -> None:
     add_migrating_keys(pair.a, 10)
     assert not any(migration_stats(pair).values())
     pair.a.set_effect_recording(True)
-    pair.start_offset()
+    pair.begin()
     assert (
         migration_stats(pair)["active_tasks"]
         == migration_stats(pair, of_target=True)["active_tasks"]
@@ -472,7 +472,7 @@ def test_cluster_info_counts_active_migrations_and_slot_trims() -> None:
 
 def test_slot_import_does_not_time_out_while_large_value_arrives_slowly() -> None:
     pair = MigrationPair()
-    pair.start_offset()
+    pair.begin()
     job, target = pair.b.last_job(MigrationDirection.IMPORT), pair.b.machine
     start = b"*4\r\n$7\r\nCLUSTER\r\n$9\r\nSYNCSLOTS\r\n$4\r\nKEYS\r\n$9999\r\n"
     for data in (start, b"x", b"x"):
@@ -489,7 +489,7 @@ def test_slot_import_is_exempt_from_maxmemory_clients() -> None:
     pair = MigrationPair()
     pair.a.call("SET", migrating_key(0), Random(1).randbytes(100_000))
     before = stored_items(pair.a)
-    pair.start_offset()
+    pair.begin()
     pair.b.call("CLIENT", "NO-EVICT", "ON")
     pair.b.call("CONFIG", "SET", "maxmemory-clients", 1000)
     pair.send_all_chunks()

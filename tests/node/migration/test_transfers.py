@@ -17,7 +17,7 @@ class FakeTransport:
     """A transport that records transfers instead of sending them."""
 
     def __init__(self, transfers: list[KeyTransfer]) -> None:
-        self.start_offset: Callable[[KeyTransfer], None] = transfers.append
+        self.begin: Callable[[KeyTransfer], None] = transfers.append
         self.run_blocking: Callable[[KeyTransfer], None] = transfers.append
 
     def count_connections(self) -> int:
@@ -35,7 +35,7 @@ class MigrateSourceNode(MemoryNode):
             self.call("SET", key, key)
         self.take_batches()
 
-    def start_offset(self, *keys: CommandArg, options: tuple[CommandArg, ...] = ()) -> KeyTransfer:
+    def begin(self, *keys: CommandArg, options: tuple[CommandArg, ...] = ()) -> KeyTransfer:
         args = ("MIGRATE", "10.0.0.1", 6379, "", 0, 100, *options, "KEYS", *keys)
         assert self.send(args) == []
         self.take_batches()
@@ -49,7 +49,7 @@ class MigrateSourceNode(MemoryNode):
 
 def test_migrate_deletes_transferred_keys_and_propagates_one_del() -> None:
     node = MigrateSourceNode()
-    transfer = node.start_offset("a", "none", "b", "c")
+    transfer = node.begin("a", "none", "b", "c")
     assert transfer.keys == [b"a", b"b", b"c"]
     node.finish(transfer, b"a", b"c", failure="IOERR error or timeout reading to target instance")
     assert node.take_pushed() == [Failure("IOERR error or timeout reading to target instance")]
@@ -64,7 +64,7 @@ def test_migrate_deletes_transferred_keys_and_propagates_one_del() -> None:
 
 def test_migrate_copy_keeps_source_keys() -> None:
     node = MigrateSourceNode()
-    transfer = node.start_offset("a", options=("COPY",))
+    transfer = node.begin("a", options=("COPY",))
     node.finish(transfer, b"a")
     assert node.take_pushed() == ["OK"]
     assert node.take_batches() == []
@@ -96,7 +96,7 @@ def test_migrate_of_missing_key_returns_nokey_without_transfer() -> None:
 )
 def test_commands_on_key_being_migrated_wait_for_transfer(request_: tuple[CommandArg, ...]) -> None:
     node = MigrateSourceNode()
-    transfer = node.start_offset("a", "b")
+    transfer = node.begin("a", "b")
     other = node.connect()
     assert other.send(request_, ("PING",)) == []
     assert is_blocked(other)
@@ -110,7 +110,7 @@ def test_commands_on_key_being_migrated_wait_for_transfer(request_: tuple[Comman
 
 def test_migrate_does_not_block_commands_on_other_keys() -> None:
     node = MigrateSourceNode()
-    node.start_offset("a", "b")
+    node.begin("a", "b")
     other = node.connect()
     assert other.send(("SET", "c", "1"), ("GET", "c"), ("DBSIZE",), ("PING",)) == [
         "OK",
@@ -124,7 +124,7 @@ def test_exec_waits_for_migrate_of_key_used_by_queued_command() -> None:
     node = MigrateSourceNode()
     other = node.connect()
     other.send(("MULTI",), ("SET", "c", "1"), ("SET", "a", "1"))
-    transfer = node.start_offset("a")
+    transfer = node.begin("a")
     assert other.send(("EXEC",)) == []
     node.finish(transfer, b"a")
     assert node.machine.run_backlog(other.session) == b"*2\r\n+OK\r\n+OK\r\n"
@@ -132,7 +132,7 @@ def test_exec_waits_for_migrate_of_key_used_by_queued_command() -> None:
 
 def test_clients_wait_only_for_migrate_of_keys_they_use() -> None:
     node = MigrateSourceNode()
-    first = node.start_offset("a")
+    first = node.begin("a")
     other = node.connect()
     other.send(("MIGRATE", "h", 1, "b", 0, 100))
     second = node.transfers[-1]
@@ -150,7 +150,7 @@ def test_clients_wait_only_for_migrate_of_keys_they_use() -> None:
 
 def test_finishing_migrate_does_not_release_paused_writers() -> None:
     node = MigrateSourceNode()
-    transfer = node.start_offset("a")
+    transfer = node.begin("a")
     node.machine.parts[RequestHolds].pause(
         "test", PauseMode.WRITE, node.machine.clock.now_ms + 1000
     )
@@ -175,7 +175,7 @@ def test_migrate_completes_after_its_client_disconnects() -> None:
 
 def test_client_that_disconnects_while_waiting_for_migrate_is_not_woken() -> None:
     node = MigrateSourceNode()
-    transfer = node.start_offset("a")
+    transfer = node.begin("a")
     other = node.connect()
     other.send(("GET", "a"))
     node.machine.clients.disconnect(other.session)
@@ -185,7 +185,7 @@ def test_client_that_disconnects_while_waiting_for_migrate_is_not_woken() -> Non
 
 def test_node_demoted_during_migrate_keeps_its_keys() -> None:
     node = MigrateSourceNode()
-    transfer = node.start_offset("a")
+    transfer = node.begin("a")
     node.machine.keyspace.set_is_replica(True)
     node.finish(transfer, b"a")
     (reply,) = node.take_pushed()
@@ -213,7 +213,7 @@ def test_blocked_clients_are_served_only_after_migrate_finishes() -> None:
     other = node.connect()
     assert other.send(("BLPOP", "list", 0)) == []
     node.call("SET", "d", 1)
-    transfer = node.start_offset("d")
+    transfer = node.begin("d")
     node.connect().call("RPUSH", "list", 1)
     assert other.session.wait is not None
     node.finish(transfer, b"d")

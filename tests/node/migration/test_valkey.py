@@ -164,7 +164,7 @@ def test_slot_import_throttles_source_while_compression_is_behind(
         start_valkey_import(pair)
         request, replies = ("SET", migrating_key(0), value), []
     else:
-        pair.start_offset()
+        pair.begin()
         request, replies = ("CLUSTER", "SYNCSLOTS", "KEYS", migrating_key(0), "=", value), ["OK"]
     assert pair.link.send(request) == replies
     monkeypatch.setattr(Compression, "is_behind", True)

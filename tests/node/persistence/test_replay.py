@@ -94,7 +94,7 @@ def test_replayed_writes_do_not_resurrect_expired_keys() -> None:
 
 def test_loading_node_rejects_data_commands_and_reports_progress() -> None:
     node = MemoryNode()
-    node.machine.loading.start_offset(1000, "dump.rdb")
+    node.machine.loading.begin(1000, "dump.rdb")
     node.machine.loading.add_loaded_bytes(250)
     assert str(node.call("GET", "a")).startswith("LOADING")
     info = node.call("INFO", "persistence").decode()

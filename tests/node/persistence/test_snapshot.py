@@ -42,7 +42,7 @@ def node() -> MemoryNode:
 
 
 def start_snapshot(node: MemoryNode, *, compress: bool = True) -> Snapshot:
-    return node.machine.snapshots.start_offset(RdbLayout(RdbMetadata(), compress=compress), tuple)
+    return node.machine.snapshots.begin(RdbLayout(RdbMetadata(), compress=compress), tuple)
 
 
 def finish_and_digest(snapshot: Snapshot) -> bytes:

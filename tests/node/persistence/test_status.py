@@ -62,7 +62,7 @@ def test_info_persistence_shows_snapshot_progress() -> None:
         node.call("SET", number, "x" * 12_000)
     state.record_background_save_start(BackgroundSaveKind.SNAPSHOT)
     state.track_snapshot_progress(
-        node.machine.snapshots.start_offset(RdbLayout(RdbMetadata(), compress=False), tuple)
+        node.machine.snapshots.begin(RdbLayout(RdbMetadata(), compress=False), tuple)
     )
     node.call("DEL", *range(6))
     shown = node.call("INFO", "persistence").decode().split("\r\n")

@@ -416,7 +416,7 @@ def test_writes_waiting_for_snapshot_run_even_if_client_disconnects(
     session = machine.connect_client("test:0", "test:0")
     for key in keys:
         machine.process_input(session, encode_command([b"EVAL", fill.encode(), b"1", key]))
-    machine.snapshots.start_offset(RdbLayout(RdbMetadata()), tuple)
+    machine.snapshots.begin(RdbLayout(RdbMetadata()), tuple)
     client.send(b"".join(b"RPUSH %b last\r\n" % key for key in keys))
     plane.run_one_pass(plane.poller.poll(0))
     assert client.session.wait is not None

@@ -44,7 +44,7 @@ class FakeDurableLog:
         for command in batch.commands:
             self.on_run(command.database, b" ".join(command.args))
 
-    def offsets_at_pass_end(self) -> tuple[int, int]:
+    def end_pass(self) -> tuple[int, int]:
         if self.needs_proof:
             self.end_offset += 1
             return self.end_offset, self.end_offset

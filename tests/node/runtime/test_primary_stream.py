@@ -194,7 +194,7 @@ def _encode_commands(*lines: str) -> bytes:
 
 def _start_snapshot_of_large_list(replica: ReplicaWithLink, applier: StreamApplier) -> Snapshot:
     applier.apply(encode_command([b"RPUSH", b"large", *[bytes(100)] * 3000]))
-    return replica.machine.snapshots.start_offset(RdbLayout(RdbMetadata()), tuple)
+    return replica.machine.snapshots.begin(RdbLayout(RdbMetadata()), tuple)
 
 
 @pytest.mark.parametrize("lines", [["LPOP large"], ["MULTI", "LPOP large", "EXEC"]])

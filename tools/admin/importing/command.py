@@ -13,7 +13,7 @@ from ....node.platforms import detaching
 from ....slots.address import Address
 from ...common.urls import has_tls_scheme, redact_credentials
 from ..connection import ConnectionOptions, parse_address, password_from_environment
-from ..failures import AdminError, AdminErrorWithKind, UsageError
+from ..failures import AdminError, ClassifiedAdminError, UsageError
 from ..options import parse_connection_options, seed_address, tls_settings
 from ..screen import CommandOutput, CommandResult, format_count
 from .comparing import verify
@@ -48,7 +48,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     except TransientImportError as failure:
         raise unreachable_error(failure) from None
     except KeyboardInterrupt:
-        raise AdminErrorWithKind(
+        raise ClassifiedAdminError(
             "interrupted", "the command was interrupted", "run it again to continue"
         ) from None
 
@@ -103,7 +103,7 @@ def _confirm(screen: CommandOutput, question: str, kind: str, options: argparse.
     try:
         screen.confirm(question, assume_yes=options.yes)
     except AdminError as failure:
-        raise AdminErrorWithKind(kind, failure.text, failure.hint) from None
+        raise ClassifiedAdminError(kind, failure.text, failure.hint) from None
 
 
 def _follow(
@@ -141,7 +141,7 @@ def _run_cutover(
     cutover.connect()
     try:
         cutover.require_active_import()
-    except AdminErrorWithKind:
+    except ClassifiedAdminError:
         if options.force and not options.dry_run:
             # An earlier --force may have been interrupted after it deleted the marker.
             disconnect_followers(target)

@@ -6,7 +6,7 @@ from typing import Final
 import hiredis
 
 from ....node.client.channel import Command
-from ..failures import AdminErrorWithKind
+from ..failures import ClassifiedAdminError
 from ..screen import CommandOutput, CommandResult, Json, format_count
 from .backlog import batch_by_size
 from .digests import KEY_CHANGED_ERRORS, digest_of, digest_value
@@ -22,7 +22,7 @@ _NO_FIELD_TTLS_ERROR: Final = "ERR unknown command 'HPEXPIRETIME'"
 
 def check_distinct_servers(source: ImportEndpoint, target: ImportEndpoint) -> None:
     if source.run_ids & target.run_ids:
-        raise AdminErrorWithKind(
+        raise ClassifiedAdminError(
             "loop",
             f"the source {source.seed} and the target {target.seed} are the same server or cluster",
             "check the two addresses",

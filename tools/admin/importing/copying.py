@@ -5,7 +5,7 @@ from typing import Final
 
 from ....node.client.channel import Command
 from ....node.formats.rdb import opcodes
-from ..failures import AdminErrorWithKind
+from ..failures import ClassifiedAdminError
 from .backlog import BATCH_BYTES, StreamChecksums, batch_by_size
 from .endpoint import DumpedKey, ImportEndpoint
 from .errors import RAISE_LIMITS_HINT, TransientImportError, format_key
@@ -130,9 +130,9 @@ class Copier:
                 link.call("FUNCTION", "LOAD", "REPLACE", code)
 
 
-def _too_large_error(database: int, dump: DumpedKey, reason: str) -> AdminErrorWithKind:
+def _too_large_error(database: int, dump: DumpedKey, reason: str) -> ClassifiedAdminError:
     size = len(dump.payload or b"")
-    return AdminErrorWithKind(
+    return ClassifiedAdminError(
         "too-large",
         f"the key {format_key(dump.key)} in database {database} has {size:,} bytes, and {reason}",
         RAISE_LIMITS_HINT,

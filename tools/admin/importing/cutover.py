@@ -20,7 +20,7 @@ from typing import Final
 import hiredis
 
 from ....node.client.channel import Reply
-from ..failures import AdminErrorWithKind
+from ..failures import ClassifiedAdminError
 from ..screen import CommandOutput, CommandResult
 from .endpoint import ImportEndpoint
 from .errors import TransientImportError
@@ -148,7 +148,7 @@ class Cutover:
             except TransientImportError as failure:
                 self._not_ready_reason, is_connected = str(failure), False
             if time.monotonic() >= deadline:
-                raise AdminErrorWithKind(
+                raise ClassifiedAdminError(
                     "not-in-sync",
                     f"the import didn't finish within {self._timeout_s:g} s: "
                     f"{self._not_ready_reason}",
@@ -182,7 +182,7 @@ class Cutover:
     def _withdraw_request(self) -> None:
         """Delete the request. If that fails, it expires."""
         if self._finish_request_token:
-            with contextlib.suppress(TransientImportError, AdminErrorWithKind):
+            with contextlib.suppress(TransientImportError, ClassifiedAdminError):
                 # An interrupted command may have left a reply on the old connections.
                 self.connect()
                 self._target.call("DEL", FINISH_REQUEST_KEY)
@@ -208,7 +208,7 @@ class Cutover:
                 time.sleep(_RECONNECT_DELAY_S)
         # A follower that has confirmed the request doesn't write again without the marker.
         if disconnect_error and is_forced:
-            raise AdminErrorWithKind(
+            raise ClassifiedAdminError(
                 "refused",
                 f"the import has ended, but its follower may still be writing: {disconnect_error}",
                 "stop the follower's process before clients switch to the target",
@@ -227,8 +227,8 @@ class Cutover:
                     "isn't restarted"
                 )
 
-    def _no_import_error(self) -> AdminErrorWithKind:
-        return AdminErrorWithKind(
+    def _no_import_error(self) -> ClassifiedAdminError:
+        return ClassifiedAdminError(
             "no-import",
             f"there is no import into {self._target.seed}",
             "check the address, or start an import with --from URL --follow",

@@ -16,7 +16,7 @@ from ....slots.address import Address
 from ....slots.hashing import SLOT_COUNT, key_slot
 from ....slots.slotset import SlotSet
 from ..connection import ConnectionOptions
-from ..failures import AdminErrorWithKind
+from ..failures import ClassifiedAdminError
 from .backlog import BATCH_KEYS, batch_by_size
 from .errors import (
     COMMAND_UNAVAILABLE_ERRORS,
@@ -185,7 +185,7 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
             self._check_same_server(link, address)
             reply = link.try_call("SELECT", database) if database else None
             if isinstance(reply, hiredis.ReplyError) and not str(reply).startswith("NOPERM"):
-                raise AdminErrorWithKind(
+                raise ClassifiedAdminError(
                     "database",
                     f"{link.label} has no database {database}: {reply}",
                     f"set 'databases', or 'cluster-databases' in a cluster, to {database + 1} or "

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from ..failures import AdminErrorWithKind
+from ..failures import ClassifiedAdminError
 
 #: Errors that go away once a node has started, a failover has ended or a script has returned.
 _TEMPORARY_ERRORS: Final = (
@@ -38,7 +38,7 @@ def is_temporary_error(reply: str) -> bool:
 
 def error_for_reply(
     node: str, request: str, reply: str
-) -> TransientImportError | AdminErrorWithKind:
+) -> TransientImportError | ClassifiedAdminError:
     """Return the exception for an error reply."""
     if request == "AUTH":
         # The error for an unknown command repeats its arguments, which include the password.
@@ -47,9 +47,9 @@ def error_for_reply(
     if is_temporary_error(reply):
         return TransientImportError(text)
     if reply.startswith("OOM"):
-        return AdminErrorWithKind("target-full", text, ADD_MEMORY_HINT)
+        return ClassifiedAdminError("target-full", text, ADD_MEMORY_HINT)
     if "invalid bulk length" in reply:
-        return AdminErrorWithKind("too-large", text, RAISE_LIMITS_HINT)
+        return ClassifiedAdminError("too-large", text, RAISE_LIMITS_HINT)
     if reply.startswith(("NOAUTH", "WRONGPASS")) or request == "AUTH":
         hint = "check the credentials: --from for the source, --user and --pass for the target"
     elif reply.startswith("NOPERM"):
@@ -58,19 +58,19 @@ def error_for_reply(
         hint = "use a target that supports this data type, or convert or delete the key"
     else:
         hint = "check the server's log and version (Redis 7.0 or later is required)"
-    return AdminErrorWithKind("refused", text, hint)
+    return ClassifiedAdminError("refused", text, hint)
 
 
-def unexpected_reply_error(reply: object) -> AdminErrorWithKind:
+def unexpected_reply_error(reply: object) -> ClassifiedAdminError:
     """Return the exception for a reply that has the wrong type or format."""
-    return AdminErrorWithKind(
+    return ClassifiedAdminError(
         "refused",
         f"a server sent an unexpected reply: {str(reply)[:200]}",
         "make sure that both addresses belong to Redis, Valkey or Clustrio servers",
     )
 
 
-def unreachable_error(failure: TransientImportError) -> AdminErrorWithKind:
+def unreachable_error(failure: TransientImportError) -> ClassifiedAdminError:
     """Return the exception for a temporary failure that the command doesn't retry."""
     hint = "check the addresses, the TLS options and the servers, then run the command again"
-    return AdminErrorWithKind("unreachable", str(failure), hint)
+    return ClassifiedAdminError("unreachable", str(failure), hint)

@@ -16,7 +16,7 @@ import hiredis
 from attrs import evolve
 
 from ....node.client.channel import Reply
-from ..failures import AdminErrorWithKind
+from ..failures import ClassifiedAdminError
 from ..screen import CommandOutput, format_count
 from .backlog import (
     LARGE_KEY_BYTES,
@@ -125,7 +125,7 @@ class Follower:
         target.open(FOLLOWER_CLIENT_NAME_PREFIX + self._marker.follower)
         check_distinct_servers(source, target)
         if source.call("EXISTS", MARKER_KEY):
-            raise AdminErrorWithKind(
+            raise ClassifiedAdminError(
                 "loop",
                 f"the source {source.seed} is itself the target of an import",
                 "end that import first: "
@@ -186,7 +186,7 @@ class Follower:
                     if str(failure) != last_failure and not self._has_confirmed_cutover:
                         self._screen.print_progress(f"{failure}; reconnecting", "yellow")
                         last_failure = str(failure)
-                except AdminErrorWithKind as failure:
+                except ClassifiedAdminError as failure:
                     if failure.kind == "marker-gone" and self._has_confirmed_cutover:
                         return
                     raise
@@ -332,7 +332,7 @@ class Follower:
             evictions = parse_leading_int(info.get("evicted_keys", "0"))
             if (new := evictions - self._target_eviction_counts.get(run_id, evictions)) > 0:
                 text = f"the target {address} is full, and has evicted {format_count(new, 'key')}"
-                raise AdminErrorWithKind("target-full", text, ADD_MEMORY_HINT)
+                raise ClassifiedAdminError("target-full", text, ADD_MEMORY_HINT)
             self._target_eviction_counts[run_id] = evictions
 
     def _save_marker(self) -> None:
@@ -340,7 +340,7 @@ class Follower:
         found = read_marker(self._target)
         if found and found.follower not in self._own_follower_ids:
             self._has_confirmed_cutover = False
-            raise AdminErrorWithKind(
+            raise ClassifiedAdminError(
                 "marker-gone",
                 f"another follower has taken over the import into {self._target.seed}",
                 "run only one follower for each target",
@@ -349,7 +349,7 @@ class Follower:
             if not self._has_confirmed_cutover:
                 # The marker may have been evicted.
                 self._check_target_lost_keys()
-            raise AdminErrorWithKind(
+            raise ClassifiedAdminError(
                 "marker-gone",
                 f"the key {MARKER_KEY.decode()} no longer exists: the import was ended with "
                 "--force, or the target lost its data",
@@ -499,7 +499,7 @@ class Follower:
                 self._poll_source_changes()
                 self._check_target_lost_keys()
                 for key in self._backlog.keys_expected_in_sync(database, different):
-                    raise AdminErrorWithKind(
+                    raise ClassifiedAdminError(
                         "different",
                         f"the key {format_key(key)} in database {database} differs, although it "
                         "hasn't changed on the source",

@@ -18,7 +18,7 @@ from ....node.client.channel import (
 )
 from ....slots.address import Address
 from ..connection import ConnectionOptions
-from ..failures import AdminErrorWithKind
+from ..failures import ClassifiedAdminError
 from .errors import TransientImportError, error_for_reply, is_temporary_error
 
 #: Values of this size are sent on their own, directly from the buffer that holds them.
@@ -108,7 +108,7 @@ class Link:
         try:
             yield
         except ssl.SSLCertVerificationError as failure:
-            raise AdminErrorWithKind(
+            raise ClassifiedAdminError(
                 "unreachable",
                 f"the certificate of {self.label} was rejected: {failure.verify_message}",
                 "use --cacert for a private CA, and the host name that is in the certificate",

@@ -12,7 +12,7 @@ from attrs import asdict, field, frozen
 from attrs.validators import instance_of
 
 from ....slots.slotset import SlotSet
-from ..failures import AdminErrorWithKind
+from ..failures import ClassifiedAdminError
 
 MARKER_KEY: Final = b"{clustrio-import}"
 #: Holds the token of a running `--finish`, and expires if that command dies.
@@ -89,8 +89,8 @@ def describe_lost_keys(before: Sequence[SourceShard], now: Sequence[SourceShard]
     return ""
 
 
-def lost_keys_error(loss: str) -> AdminErrorWithKind:
-    return AdminErrorWithKind(
+def lost_keys_error(loss: str) -> ClassifiedAdminError:
+    return ClassifiedAdminError(
         "source-lost-keys",
         f"{loss}; the target still has its copy",
         "promote the target with --finish --force, or discard its keys with --follow --replace",
@@ -108,7 +108,7 @@ def check_resumable(
         if contents:
             text = f"the target already has {contents}"
         elif was_finished:
-            raise AdminErrorWithKind(
+            raise ClassifiedAdminError(
                 "not-empty",
                 f"the import from {source} is finished, so clients may already use the target",
                 "stop restarting the follower, or add --replace to start another import",
@@ -123,6 +123,6 @@ def check_resumable(
         raise lost_keys_error(marker.loss)
     else:
         return
-    raise AdminErrorWithKind(
+    raise ClassifiedAdminError(
         "not-empty", text, "use an empty target, or add --replace to delete the target's data"
     )

@@ -93,7 +93,7 @@ _THREAD_LOCAL_IMPORT: Final = "threading.local"
 _BYTES_IO_IMPORT: Final = "io.BytesIO"
 #: For speed, `core/types` may import these functions from the selected core.
 _ALLOWED_CORE_IMPORTS: Final = (
-    "clustrio.node.core.count_registers",
+    "clustrio.node.core.register_histogram",
     "clustrio.node.core.merge_registers",
 )
 _TESTS_PACKAGE: Final = "clustrio.tests"

@@ -41,7 +41,7 @@ _NAME_CHECK_EXEMPT_PREFIX: Final = "node/config/declarations"
 _UNFINISHED_WORK_MARKER: Final = re.compile(r"\b(" + "TO" + r"DO|FIX" + r"ME)\b")
 _MACHINE_SPECIFIC_PATH_PATTERN: Final = re.compile(r"(?<![\w.:/])/(?:work|home|root|Users)/\w")
 #: The functions with which tests wait for other processes.
-_TEST_WAIT_HELPERS_PATH: Final = "tests/support/waiting.py"
+_TEST_WAITING_MODULE_PATH: Final = "tests/support/waiting.py"
 _NOT_SHIPPED: Final = ("docs/", "tests/", "tools/dev/")
 _SUBPROCESS_TEXT_KEYWORDS: Final = ("text", "universal_newlines")
 _FILE_OPEN_FUNCTIONS: Final = ("open", "fdopen", "TemporaryFile", "NamedTemporaryFile")
@@ -221,7 +221,7 @@ def check_nested_attribute_assignments(source: SourceFile) -> Iterator[Violation
 
 def check_sleeps_in_tests(source: SourceFile) -> Iterator[Violation]:
     """Report sleeps in tests that don't use real processes or sockets."""
-    if not source.path.startswith("tests/") or source.path == _TEST_WAIT_HELPERS_PATH:
+    if not source.path.startswith("tests/") or source.path == _TEST_WAITING_MODULE_PATH:
         return
     if any(
         is_module_or_submodule(name, "subprocess") or is_module_or_submodule(name, "socket")

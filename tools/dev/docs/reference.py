@@ -36,7 +36,8 @@ def _directive_row(directive: AnyDirective) -> str:
     description = f"{directive.doc} ({remark})" if remark else directive.doc
     shown = f"`{default}`" if default else ""
     # Add an anchor, so that other pages can link to the directive.
-    return f'| <span id="{directive.name}"></span>`{directive.name}` | {shown} | {escape(description)} |'
+    name = f'<span id="{directive.name}"></span>`{directive.name}`'
+    return f"| {name} | {shown} | {escape(description)} |"
 
 
 def shell_commands_page() -> str:

@@ -101,7 +101,7 @@ class FaultRunner:
         self._should_stop = threading.Event()
         self._active_faults = ActiveFaultCounts()
 
-    def start_offset(self, fault: FaultPlan) -> Undo:
+    def begin(self, fault: FaultPlan) -> Undo:
         """Start a fault, and return a function that ends it."""
         nodes = self._resolve_targets(fault.targets, ())
         others = self._resolve_targets(fault.towards, nodes)

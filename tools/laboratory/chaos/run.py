@@ -166,7 +166,7 @@ def _inject_faults(
 
     for fault in plan.faults:
         label = f"{fault.kind} {', '.join(fault.targets)}".strip()
-        at(fault.at_s, label, lambda fault=fault: fault_runner.start_offset(fault))  # type: ignore[misc]
+        at(fault.at_s, label, lambda fault=fault: fault_runner.begin(fault))  # type: ignore[misc]
     ends: dict[int, float] = {}
     for number, fault in enumerate(plan.faults):
         last_s = plan.duration_s if fault.for_s is None else fault.at_s + fault.for_s

@@ -79,7 +79,7 @@ class ControlPort(WebServer):
 
     # --- methods that run in the trio thread ------------------------------------------------------
 
-    def start_offset(self, nursery: trio.Nursery) -> None:
+    def begin(self, nursery: trio.Nursery) -> None:
         self._observer = ClusterObserver(self._cluster, self._event_log, self._started_s)
         nursery.start_soon(self._observer.run, self._controller.provision_nodes)
 

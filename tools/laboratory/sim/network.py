@@ -62,7 +62,7 @@ class Peer:
         """Handle an event. Subclasses must implement this method."""
         raise NotImplementedError
 
-    def start_offset(self) -> None:
+    def begin(self) -> None:
         """Start or restart the process, with no connections."""
         self.boot_count += 1
         self.is_up, self.has_power, self.is_paused = True, True, False

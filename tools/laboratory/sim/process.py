@@ -155,7 +155,7 @@ class Process(Peer):
 
     def start(self, now: int) -> None:
         """Start the process from the state on its disk."""
-        self.start_offset()
+        self.begin()
         self.up_since = now
         self.primary_id, self.is_synced, self.sync_ends_at = None, False, None
         self.link_down_since = self.writes_paused_until = None

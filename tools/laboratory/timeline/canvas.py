@@ -136,7 +136,8 @@ class Canvas:
     def draw_horizontal_line(self, y: float, label: str) -> None:
         """Draw a labeled horizontal line."""
         self.svg_elements.append(
-            f'<line x1="{self.left_margin}" x2="{self.width - 8}" y1="{round(y, 1)}" y2="{round(y, 1)}" '
+            f'<line x1="{self.left_margin}" x2="{self.width - 8}" '
+            f'y1="{round(y, 1)}" y2="{round(y, 1)}" '
             'class="rule"/>'
         )
         self.draw_text(self.left_margin - 6, y + 4, label, anchor="end")

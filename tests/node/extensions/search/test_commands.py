@@ -367,7 +367,7 @@ def test_index_definitions_survive_replication_rdb_and_aof_rewrite(node: MemoryN
     assert replica.call("FT.SEARCH", "store", "apple") == expected
 
     restarted = MemoryNode()
-    restarted.machine.loading.start_offset(0, "a file")
+    restarted.machine.loading.begin(0, "a file")
     read_snapshot_in_chunks(
         b"".join(encode_snapshot_chunks(keyspace, RdbMetadata())), keyspace_sink_for(restarted)
     )
@@ -398,7 +398,7 @@ def test_corrupt_index_definition_fails_only_that_index() -> None:
         node.machine.keyspace.database(0).extension_metadata[b"ft.index:" + name] = (
             ExtensionMetadata(command)
         )
-    node.machine.loading.start_offset(0, "a file")
+    node.machine.loading.begin(0, "a file")
     node.machine.loading.end()
     assert node.call("FT.SEARCH", "a", "*") == Failure("Invalid field type for field `t`")
     assert node.call("FT.SEARCH", "b", "*") == [0]

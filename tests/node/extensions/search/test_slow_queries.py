@@ -53,7 +53,7 @@ class InterleavingNode(MemoryNode):
             self.write(self._random.randrange(_KEY_COUNT))
         self.other.call("DEL", self._random.randrange(_KEY_COUNT))
 
-    def start_offset(
+    def begin(
         self, session: Session, job: ThreadJob | AllShardsRequest, done: DoneCallback
     ) -> None:
         """Called by the node."""

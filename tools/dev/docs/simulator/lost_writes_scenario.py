@@ -112,7 +112,7 @@ class LostWritesScenario(World):
 
     def on_log_appended(self, node: Node, begin: int) -> None:
         """Record the writes that a node has executed."""
-        super().on_log(node, begin)
+        super().on_log_appended(node, begin)
         for entry in node.log[begin:]:
             if isinstance(entry, Write):
                 self._record_event("applied", n=node.index, write=entry.appended_number)

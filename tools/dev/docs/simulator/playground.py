@@ -72,7 +72,7 @@ class RecordingNetwork(World):
 
     def on_outputs(self, process: Process, outputs: Outputs) -> None:
         """Record the sender and the receiver."""
-        super().inspect(process, outputs)
+        super().on_outputs(process, outputs)
         for packet in outputs.packets_to_send:
             pipe = process.pipes.get(packet.link_id)
             if pipe is not None and len(self.heartbeats) < _RECORDED_HEARTBEATS_MAX:

@@ -163,7 +163,7 @@ class Node(Peer):
 
     def start(self) -> None:
         """Start the process from the state on disk."""
-        self.start_offset()
+        self.begin()
         self.witness_states = {
             shard: parse_witness_state(fields) for shard, fields in self.nodes_conf.items()
         }
@@ -221,7 +221,7 @@ class Node(Peer):
             self.handle_event(inputs.ConnectFailed(self.primary_link_id))
         self.apply_outputs(self.member.tick(self.now))
         self._stream_to_replicas()
-        self.offsets_at_pass_end()
+        self.end_pass()
 
     def crash(self, *, power_loss: bool) -> None:
         """Kill the process. With `power_loss`, the unsynced tail of the log may be lost."""
@@ -233,7 +233,7 @@ class Node(Peer):
             self.synced_offset = self.next_synced_offset = self.written_offset
         self.world.network.kill(self, power_loss=power_loss)
 
-    def has_finished_full_sync(self, copy_id: str) -> bool:
+    def has_all_migrated_keys(self, copy_id: str) -> bool:
         """Return whether the log contains the imported keys with this copy ID."""
         return copy_id in self.data.pending_imports
 
@@ -389,7 +389,7 @@ class Node(Peer):
         match event:
             case inputs.MessageReceived():
                 self._handle_message(event.link_id, event.message)
-                self.offsets_at_pass_end()
+                self.end_pass()
             case inputs.LinkClosed() | inputs.ConnectFailed() if (
                 event.link_id == self.primary_link_id
             ):
@@ -496,7 +496,7 @@ class Node(Peer):
             and not self.paused_slots >> key & 1
         )
 
-    def offsets_at_pass_end(self) -> None:
+    def end_pass(self) -> None:
         """Hold the replies of this pass, and send those whose offset is committed."""
         member = self.member
         if member is None or not self.is_primary:

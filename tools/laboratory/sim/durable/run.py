@@ -27,7 +27,7 @@ class ShardOutcome(SimulationOutcome):
         """A one-line summary."""
         if self.verdict is Verdict.OK:
             return f"seed {self.seed}: ok, {self.reply_count} replies"
-        return super().line
+        return super().summary_line
 
 
 class Run:

@@ -38,7 +38,10 @@ class OperationRecord(NamedTuple):
             if self.is_write
             else f"GET {self.key}"
         )
-        return f"{action} (length {self.value_length_after}, from {self.node_name} at {self.ended_s:.3f} s)"
+        return (
+            f"{action} (length {self.value_length_after}, "
+            f"from {self.node_name} at {self.ended_s:.3f} s)"
+        )
 
 
 class Workload:

@@ -132,7 +132,7 @@ class DurableNode(Node):
         super().promote()
 
     def local_status(self) -> LocalStatus:
-        local, record = super().local(), self.shard_record
+        local, record = super().local_status(), self.shard_record
         if record is None:
             return local._replace(report=local.report._replace(is_in_sync=False))
         is_leading = record.primary_id == self.node_id
@@ -173,7 +173,7 @@ class DurableNode(Node):
                 record.member_ids
             ):
                 record.witness_id = other_id if len(record.member_ids) == 2 else ""
-        super().run(step)
+        super().run_step_commands(step)
 
 
 def has_lost_majority(node: Node) -> bool:

@@ -152,7 +152,7 @@ class Node(BusNode):
             None, None, 6_379, None, self.node_id, self.myself.primary_id
         )
         handshake = Handshake(introduction, None)
-        handshake.start_offset()
+        handshake.begin()
         replies = {
             HandshakeStep.PRIMARY_ID: [b"$40", other.node_id.encode()],
             HandshakeStep.HISTORY: [b"-ERR the model has no histories"],

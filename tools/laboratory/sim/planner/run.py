@@ -43,7 +43,7 @@ class PlannerOutcome(SimulationOutcome):
         """A one-line summary."""
         if self.verdict is Verdict.OK:
             return f"seed {self.seed}: ok, {self.step_count} steps, {self.message_count} messages"
-        return super().line
+        return super().summary_line
 
 
 class Run:

@@ -338,7 +338,8 @@ class SlotOwnerChecks:
             # Two replicas of one primary were elected in turn.
             return LossCause.FAILOVER
         if missing:
-            text = f"{node} took {tag} from {old.node} without {self._ledger.describe_oldest_write(missing)}"
+            oldest_write = self._ledger.describe_oldest_write(missing)
+            text = f"{node} took {tag} from {old.node} without {oldest_write}"
             self._report.fail("epoch", text)
         return None
 

@@ -166,7 +166,8 @@ class PromotionChecks:
                 newer &= earlier.get((sibling, tag), set())
             if not newer or not self._is_reachable(sibling, node):
                 continue
-            text = f"{node} was promoted, although {sibling} has {self._ledger.describe_oldest_write(newer)}"
+            oldest_write = self._ledger.describe_oldest_write(newer)
+            text = f"{node} was promoted, although {sibling} has {oldest_write}"
             is_only_fault = len(others) + 1 >= len(
                 self._cluster.nodes
             ) and self._has_no_recent_faults(others)
@@ -183,7 +184,8 @@ class PromotionChecks:
             newer = missing & stored_writes.tokens_in_memory(replica, tag)
             if not newer or not self._is_reachable(replica, node):
                 continue
-            text = f"{node} serves again, although {replica} has {self._ledger.describe_oldest_write(newer)}"
+            oldest_write = self._ledger.describe_oldest_write(newer)
+            text = f"{node} serves again, although {replica} has {oldest_write}"
             self._report.fail("promotion", text)
 
     def check_import(self, target: Node, tag: str) -> None:

@@ -55,7 +55,8 @@ class GiveUpNeverChecks:
             }
         for member_id in last.member_ids:
             if kept := missing & self._writes_of(member_id, tag):
-                text = f"{node} serves without {self._ledger.describe_oldest_write(kept)}, which a member has"
+                oldest_write = self._ledger.describe_oldest_write(kept)
+                text = f"{node} serves without {oldest_write}, which a member has"
                 self._report.fail("give-up never", text)
 
     def _writes_of(self, node_id: str, tag: str) -> set[bytes]:

@@ -83,7 +83,7 @@ class TrioProcess(Process):
     def run_in_process(self, function: Callable[[], object]) -> None:
         _trio_run_module.GLOBAL_RUN_CONTEXT.runner = self._runner
         try:
-            super().enter(function)
+            super().run_in_process(function)
         finally:
             _trio_run_module.GLOBAL_RUN_CONTEXT.__dict__.clear()
         if self._runner.runq:
