@@ -331,7 +331,7 @@ class Done:
 
 @frozen
 class Refused:
-    """A refused request. `text` is the error message, without the `-ERR ` prefix."""
+    """A refused request. `error_message` doesn't include the `-ERR ` prefix."""
 
     error_message: str
 

@@ -1,6 +1,6 @@
 """State for this node's availability, election, manual failover and write fencing.
 
-The logic is in `availability`, `promises`, `election`, `manual_failover` and `fencing`.
+The logic is in `availability`, `no_failover_promises`, `election`, `manual_failover` and `fencing`.
 """
 
 from enum import Enum

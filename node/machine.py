@@ -3,7 +3,7 @@ r"""A complete node without I/O: takes client input and ticks, and returns repli
 The runtime (or a test) owns the sockets and clocks. It sets the time, passes in what clients sent,
 and sends the replies. Nothing in the machine ever waits.
 
-    session = machine.connect("127.0.0.1:5000", "127.0.0.1:6379")
+    session = machine.connect_client("127.0.0.1:5000", "127.0.0.1:6379")
     reply = machine.receive(session, b"PING\r\n")
     machine.tick(is_time_up)
 

@@ -78,7 +78,7 @@ def on_offer(turn: MemberTurn, sender: NodeId, message: HandoverOffer) -> None:
         )
         others = (each for each in config.handover_receipts if each.source_shard != source_shard)
         slots = config.slots | (handover.slots if is_accepted else 0)
-        turn.append_config(slots=slots, receipts=(*others, receipt))
+        turn.append_config(slots=slots, handover_receipts=(*others, receipt))
     elif receipt is not None and receipt.version == handover.version:
         turn.send(
             sender, HandoverReply(turn.state.shard_id, handover.version, bool(receipt.key_copy_id))

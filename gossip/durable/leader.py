@@ -72,7 +72,7 @@ def value_reached_by_quorum(
 def update_commit_and_lease(turn: MemberTurn) -> None:
     """Recompute the commit offset and the end of the lease."""
     turn.primary_state.lease_expires_at = value_reached_by_quorum(
-        turn, turn.config, FOREVER, attrgetter("bound_until")
+        turn, turn.config, FOREVER, attrgetter("promise_expires_at")
     )
     advance_commit(turn)
 
@@ -355,7 +355,7 @@ def has_too_few_replication_links(turn: MemberTurn) -> bool:
 
     This doesn't apply to shards with a witness, where the primary continues alone instead.
     """
-    linked_at = value_reached_by_quorum(turn, turn.config, FOREVER, attrgetter("linked_at"))
+    linked_at = value_reached_by_quorum(turn, turn.config, FOREVER, attrgetter("link_confirmed_at"))
     waited_ms = turn.now - max(linked_at, turn.primary_state.elected_at)
     is_late = waited_ms > LINK_TIMEOUT_FACTOR * turn.state.timeout_ms
     return is_late and turn.config.witness is None and bool(_electable_members(turn))

@@ -71,7 +71,7 @@ class Heartbeat:
 class HeartbeatReply:
     """A promise not to vote for anyone else for `promise_ms`.
 
-    `sent_at` is echoed from the `Heartbeat`.
+    `heartbeat_sent_at` is echoed from the `Heartbeat`.
     """
 
     term: int
@@ -93,7 +93,7 @@ class Attach:
 
 @record
 class Attached:
-    """The reply to `Attach`: replication resumes at `offset`, and the log ends at `log_end`."""
+    """The reply to `Attach`: resume replication at `resume_offset`. The log ends at `log_end`."""
 
     term: int
     resume_offset: int
@@ -111,7 +111,7 @@ class Ack:
 
 @record
 class Stopping:
-    """Announces that the sender is shutting down. `sent_at` echoes the last `Heartbeat`."""
+    """The sender is shutting down. `heartbeat_sent_at` echoes the last `Heartbeat`."""
 
     term: int
     heartbeat_sent_at: int

@@ -34,7 +34,8 @@ def find_stream_and_group(
 ) -> tuple[StreamValue, ConsumerGroup] | None:
     """Return a stream and one of its groups, or None if either doesn't exist."""
     if not only_reads:
-        db.save_key_before_change(key)  # Use `get`, not `for_write`, to count hits as Redis does.
+        # Use `get`, not `get_for_write`, to count hits as Redis does.
+        db.save_key_before_change(key)
     value = db.get(key)
     if value is None:
         return None

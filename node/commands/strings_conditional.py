@@ -302,7 +302,7 @@ def _increx_reply(session: Session, options: _IncrexOptions, number: bytes, adde
 
 @frozen
 class _IncrementResult:
-    """A number before and after an increment. `total` is None if it is out of bounds."""
+    """A number before and after an increment. `new_value` is None if it is out of bounds."""
 
     old_value: bytes
     new_value: bytes | None = None

@@ -191,7 +191,8 @@ class CommandLineMode(Enum):
 class CommandLine:
     """A parsed command line.
 
-    `options` holds configuration lines, which are applied after the file and standard input.
+    `directive_lines` holds configuration lines, which are applied after the file and standard
+    input.
     """
 
     mode: CommandLineMode = CommandLineMode.SERVE

@@ -13,7 +13,8 @@ TRACK_IDLE_TIME_ONLY: Final = 0
 TRACK_LAST_ACCESS: Final = 1
 TRACK_FREQUENCY: Final = 2
 TRACK_LAST_CHANGE: Final = 3
-#: How `Store.victim` selects keys: not at all, at random, by LRU, LFU or LRM, or by expiration.
+#: How `Store.pick_eviction_victim` selects keys: not at all, at random, by LRU, LFU or LRM, or by
+#: expiration.
 NO_EVICTION: Final = -1
 EVICT_AT_RANDOM: Final = 0
 EVICT_BY_ACCESS: Final = 1
@@ -68,7 +69,7 @@ class ClockBase:
         self.is_replaying = False
         #: Whether the core may read the system clock directly.
         self.is_system_clock = False
-        #: The offset from the system's Unix time. Only `clustrio.Server.advance` sets it.
+        #: The offset from the system's Unix time. Only `clustrio.Server.advance_clock` sets it.
         self.advanced_by_ms = 0
         #: Set if the Unix time must be read through Python, where a test may have replaced it.
         self.reads_time_through_python = False
@@ -175,7 +176,7 @@ class MemoryBudget:
         #: The memory limit for keys, if any. It is negative if clients use up all the memory.
         self.is_limited = False
         self.limit_bytes = 0
-        #: The eviction policy; see `Store.victim`. `NO_EVICTION` disables eviction.
+        #: The eviction policy; see `Store.pick_eviction_victim`. `NO_EVICTION` disables eviction.
         self.eviction_order = NO_EVICTION
         self.only_volatile = False
         self.eviction_samples = 5
@@ -185,7 +186,7 @@ class MemoryBudget:
 
     @property
     def is_exceeded(self) -> bool:
-        """Whether the limit is exceeded or an allocation has failed (see `has_memory`)."""
+        """Whether the limit is exceeded or an allocation has failed (see `can_allocate_pages`)."""
         return self.is_limited and self.used_bytes > self.limit_bytes
 
     @property

@@ -1,10 +1,10 @@
 """The side effects of commands: what to propagate, whom to notify, and which clients to unblock.
 
 Commands never write to a replica, a file or another client directly. Instead, they call
-`Database.changed` for each key that they modify. A nondeterministic command also specifies what to
-propagate in its place (`propagate_instead`). After each command, the gate collects these effects
-into an `EffectBatch` and passes it to the consumers in a fixed order: replication and the AOF,
-keyspace notifications, client tracking and WATCH, and blocked clients.
+`Database.record_change` for each key that they modify. A nondeterministic command also specifies
+what to propagate in its place (`propagate_instead`). After each command, the gate collects these
+effects into an `EffectBatch` and passes it to the consumers in a fixed order: replication and the
+AOF, keyspace notifications, client tracking and WATCH, and blocked clients.
 
 If there are no consumers (`has_consumers` is false), only the number of changes is recorded, so a
 simple cache pays for just one check. If all consumers only forward commands, requests that are
@@ -212,7 +212,7 @@ class Effects(EffectsBase):
         self.has_stream_consumers = wants_all or bool(stream_consumers)
 
     def record_change(self, database: int, key: bytes, kind: str, event: bytes) -> None:
-        """Record a changed key (called by `Database.changed` while there are consumers)."""
+        """Record a changed key (called by `Database.record_change` while there are consumers)."""
         if not self.wants_events:
             return
         self.has_pending_effects = True

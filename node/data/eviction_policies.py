@@ -1,7 +1,7 @@
 """The values of `maxmemory-policy`.
 
 Like Redis, the store doesn't search for the best key to evict. It picks the best key from a small
-random sample and keeps a pool of other good candidates (`Store.victim`).
+random sample and keeps a pool of other good candidates (`Store.pick_eviction_victim`).
 """
 
 from enum import Enum

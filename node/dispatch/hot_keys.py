@@ -1,8 +1,8 @@
 """Find the most frequently requested keys by sampling requests.
 
-The data plane passes in the start of about one in every `SAMPLED_READS` socket reads, and only the
-key of the first request is counted. That's enough to find any key that receives a significant share
-of the requests, and has no measurable cost.
+The data plane passes in the start of about one in every `READS_PER_HOT_KEY_SAMPLE` socket reads,
+and only the key of the first request is counted. That's enough to find any key that receives a
+significant share of the requests, and has no measurable cost.
 """
 
 from collections.abc import Callable

@@ -59,7 +59,7 @@ class Wait:
     """The state of a session that is blocked or postponed, and doesn't read further requests.
 
     Blocking commands subclass this or set its fields. `deadline_ms` is a Unix time, or None for no
-    timeout. `on_timeout` returns the reply to send after a timeout, and `release` frees all
+    timeout. `on_timeout` returns the reply to send after a timeout, and `on_release` frees all
     resources.
     """
 
@@ -244,8 +244,8 @@ class Session(SessionBase):
         ) = 0, 0, 0, None
         #: The replication offset after the last write of this client.
         self.last_write_offset = 0
-        #: The features that the client is using. Access them via `feature`, `start_feature` and
-        #: `stop_feature`.
+        #: The features that the client is using. Access them via `feature_state`, `start_feature`
+        #: and `stop_feature`.
         self.features: dict[type[ClientFeature], ClientFeature] = {}
         #: The runtime's object for this client; not used here.
         self.transport: Any = None

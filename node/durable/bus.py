@@ -127,7 +127,7 @@ class ShardBus:
         promised_term = (
             shard.promised_term if is_ours else self._storage.witness_state(shard_id).promised_term
         )
-        newest_term = max(getattr(message, "term", 0), getattr(message, "promised", 0))
+        newest_term = max(getattr(message, "term", 0), getattr(message, "promised_term", 0))
         if isinstance(message, Attach | Attached):
             log.verbose(f"Ignoring a message from node {sender} that needs a replication link")
         elif newest_term > promised_term + MAX_EPOCH_INCREASE:

@@ -222,7 +222,7 @@ class CommandArgumentParser:
             # A matching token takes precedence over an argument that accepts any value.
             chosen = next(filter(self._is_token_or_choice, matching), matching[0])
             remaining.remove(chosen)
-            values[chosen], position = self._consumers[chosen].take(args, position, end, -1)
+            values[chosen], position = self._consumers[chosen].consume(args, position, end, -1)
         return after, position
 
     def _is_token_or_choice(self, index: int) -> bool:
@@ -231,7 +231,7 @@ class CommandArgumentParser:
 
 
 def infer_key_positions(arguments: Sequence[Argument]) -> str:
-    """Return the key positions in the notation of `Declaration.keys`.
+    """Return the key positions in the notation of `CommandDeclaration.key_positions`.
 
     Raise ValueError if they can't be inferred from the syntax.
     """

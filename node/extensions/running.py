@@ -135,7 +135,7 @@ class _ThreadState(local):
         self.import_module: Callable[[str], object] = import_module
 
 
-#: Reading a thread-local attribute is slow, so keep `THREAD_STATE.running` in a variable.
+#: Thread-local reads are slow, so keep `THREAD_STATE.running_command` in a variable.
 THREAD_STATE: Final = _ThreadState()
 
 

@@ -46,7 +46,7 @@ _GHOSTS_MAX_FRACTION: Final = 0.03
 
 
 class Eviction:
-    """Evicts keys to keep the data set below `maxmemory`; `Store.victim` chooses them."""
+    """Evicts keys, chosen by `Store.pick_eviction_victim`, to stay below `maxmemory`."""
 
     def __init__(
         self, context: NodeContext, clients: Clients, gate: Gate, limit: MemoryLimit

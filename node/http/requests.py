@@ -56,7 +56,7 @@ class Put:
 
 @frozen
 class Delete:
-    """Delete a value. If `version` is set, the value must match it; `*` matches any value."""
+    """Delete a value. It must match `if_match_version` if that is set; `*` matches any value."""
 
     key: bytes
     if_match_version: str | None = None

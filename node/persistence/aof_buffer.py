@@ -47,7 +47,7 @@ class AofBuffer:
         self.shard_stream: ShardStream | None = None
         #: The last stream position that was recorded in the current file.
         self.last_recorded_position: StreamPosition | None = None
-        #: The value of `position` right after that line.
+        #: The value of `total_appended_bytes` right after that line.
         self._offset_after_position_line = 0
         #: Set on a cluster node. Returns None while the data doesn't match any history.
         self._get_history: Callable[[], HistoryRecord | None] | None = None

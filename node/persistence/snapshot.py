@@ -130,7 +130,7 @@ class _DatabaseSaver:
 class Snapshot:
     """A snapshot that starts as soon as it is created.
 
-    Call `step` and `take` alternately, but never during a command.
+    Call `step` and `take_ready_bytes` alternately, but never during a command.
     """
 
     def __init__(
@@ -158,7 +158,7 @@ class Snapshot:
         self.is_aborted = False
         #: The exception that aborted the snapshot, if any.
         self.failure: Exception | None = None
-        #: Whether `take` has returned everything.
+        #: Whether `take_ready_bytes` has returned everything.
         self.is_fully_read = False
         #: The slots whose values the layout must inspect before it can choose the file signature.
         self._slots_to_scan_for_version: list[tuple[_DatabaseSaver, list[int]]] = []
@@ -417,7 +417,7 @@ class Snapshot:
         return not self.has_keys_left or self.spool.has_ready_bytes(size_bytes)
 
     def take_batch(self, size_bytes: int) -> bytes:
-        """Like `take`, but return at least `size_bytes`, except at the end of the file."""
+        """Like `take_ready_bytes`, but return at least `size_bytes`, except at the end."""
         chunks: list[bytes] = []
         if self.has_batch(size_bytes):
             while size_bytes > 0 and (chunk := self.take_ready_bytes()):

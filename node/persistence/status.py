@@ -151,7 +151,8 @@ class Persistence:
         self.aof_write_error: str | None = None
         self.aof_sync_error: str | None = None
         self.files: DataFiles = NoFiles()
-        #: The AOF position that has been synced to disk, in the same units as `files.aof_position`.
+        #: The AOF position that has been synced to disk, in the same units as
+        #: `files.aof_total_appended_bytes`.
         self.fsynced_aof_position = 0
         #: The replication offset that is on disk.
         self.fsynced_repl_offset = 0

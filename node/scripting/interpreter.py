@@ -90,7 +90,7 @@ class Interpreter(LuaState):
             max_memory=MEMORY_MAX_BYTES + _MEMORY_HEADROOM_BYTES,
         )
         self.script_caller = loop.script_caller(running, self._script_calls, proxy)
-        self.script_caller.serve(MEMORY_MAX_BYTES // 1024)
+        self.script_caller.enable_below_memory_limit(MEMORY_MAX_BYTES // 1024)
         self._get_memory_used = self._lua.get_memory_used
         major, minor, patch = (int(part) for part in REDIS_VERSION.split("."))
         native_call, native_serve = self._attach_native_functions()
@@ -122,7 +122,7 @@ class Interpreter(LuaState):
             b"local thread = coroutine.create(function() end) return thread, tostring(thread)"
         )
         address = int(thread_repr.rpartition(b" ")[2], 16)
-        if not self.script_caller.attach(
+        if not self.script_caller.attach_to_lua_state(
             lua51.__file__.encode(), address, b"native_call", b"serve"
         ):
             return None, None

@@ -102,7 +102,7 @@ class ReadThrough:
                 raise handle_rejected_request(session, CommandError(outcome), command)
         if not awaited_keys:
             return False
-        if getattr(session, "shortcut", None) is not None:
+        if getattr(session, "non_resp_read_fast_path", None) is not None:
             # The core translated this HTTP request. An error makes Python redo it, and Python can
             # wait.
             raise _STILL_LOADING_ERROR

@@ -70,7 +70,7 @@ def is_overdue_for_replacement(node: Member, has_majority: bool) -> bool:
 
 
 class ShardRules(Protocol):
-    """The rules for one kind of shard, implemented by the modules `ordinary` and `durable`."""
+    """The rules for one kind of shard, implemented by the modules `non_durable` and `durable`."""
 
     #: Whether the voters of the bus elect the primaries, rather than each shard's own members.
     elects_on_bus: bool

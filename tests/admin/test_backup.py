@@ -125,7 +125,7 @@ def test_backup_retries_if_slot_migrates(
         if returns:
             move_slot_to(last, way)
 
-    code, saved = back_up_with_interference(change, "prepare", first, tmp_path)
+    code, saved = back_up_with_interference(change, "connect_to_source", first, tmp_path)
     if not returns:
         move_slot_to(last, way)
     assert (code, len(saved["pauses_ms"])) == (0, 2)
@@ -137,7 +137,7 @@ def test_backup_is_unaffected_by_slot_migration_after_write_pause(
 ) -> None:
     first, last = cluster.nodes
     code, saved = back_up_with_interference(
-        lambda: move_slot_to(first, "keys"), "pieces", first, tmp_path
+        lambda: move_slot_to(first, "keys"), "rdb_chunks", first, tmp_path
     )
     move_slot_to(last, "keys")
     assert (code, len(saved["pauses_ms"]), key_counts_per_file(saved)) == (0, 1, [1, 1])
@@ -181,7 +181,7 @@ def test_open_or_reverted_slot_migration_does_not_corrupt_backup(
         first.call("MIGRATE", last.host, last.port, "a", 0, 60_000)
         first.call("CLUSTER", "SETSLOT", SLOT, "STABLE")
 
-    code, saved = back_up_with_interference(change, "prepare", first, tmp_path)
+    code, saved = back_up_with_interference(change, "connect_to_source", first, tmp_path)
     assert (code, len(saved["pauses_ms"]), key_counts_per_file(saved)) == (0, 2, [1, 1])
 
 
@@ -208,7 +208,9 @@ def test_backup_follows_failover_and_restore_rejects_missing_database(
             replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
             wait_for(lambda: primary.role == "replica")
 
-        code, document = back_up_with_interference(change, "prepare", primary, tmp_path / "new")
+        code, document = back_up_with_interference(
+            change, "connect_to_source", primary, tmp_path / "new"
+        )
         assert (code, [file["port"] for file in document["files"]]) == (0, [replica.port])
 
 

@@ -22,7 +22,7 @@ MAJORITY_VIEW: TopologySignature = ((PRIMARY_ID, None, "0-99"), (REPLICA_ID, PRI
 
 
 def fake_node_with_view(name: str, shape: TopologySignature) -> SimpleNamespace:
-    return SimpleNamespace(name=name, shape=lambda: shape)
+    return SimpleNamespace(name=name, topology_signature=lambda: shape)
 
 
 def disagreement_message(minority_view: TopologySignature) -> str:
@@ -35,7 +35,7 @@ def disagreement_message(minority_view: TopologySignature) -> str:
         SimpleNamespace(node_id=PRIMARY_ID, name="one"),
         SimpleNamespace(node_id=REPLICA_ID, name="two"),
     ]
-    cluster: Any = SimpleNamespace(reachable=nodes, nodes=members)
+    cluster: Any = SimpleNamespace(reachable_nodes=nodes, nodes=members)
     return Cluster.describe_disagreement(cluster)
 
 

@@ -155,9 +155,9 @@ OPERATIONS: dict[str, Operation] = {
         lambda app: app.objects.set(app.name + "new", 2, None, only_new=True)
     ),
     "ObjectStore.set_many": in_thread(lambda app: app.objects.set_many({app.name: 2}, None)),
-    "ObjectStore.add": in_thread(lambda app: app.objects.increment(app.name, 1)),
+    "ObjectStore.increment": in_thread(lambda app: app.objects.increment(app.name, 1)),
     "ObjectStore.touch": in_thread(lambda app: app.objects.touch(app.name, None)),
-    "ObjectStore.left_ms": in_thread(lambda app: app.objects.remaining_ttl_ms(app.name)),
+    "ObjectStore.remaining_ttl_ms": in_thread(lambda app: app.objects.remaining_ttl_ms(app.name)),
     "ObjectStore.keys": in_thread(lambda app: len(app.objects.keys(app.name))),
     "ObjectStore.delete": ignoring_result(lambda app: app.objects.delete(app.name)),
     "ObjectStore.delete_many": in_thread(lambda app: app.objects.delete_many([app.name])),
@@ -165,7 +165,7 @@ OPERATIONS: dict[str, Operation] = {
         lambda app: app.objects.delete_matching(app.name)
     ),
     "ObjectStore.clear": in_thread(lambda app: app.objects.clear()),
-    "ObjectStore.change_if": in_thread(Application.django_lock),
+    "ObjectStore.run_if_holds_token": in_thread(Application.django_lock),
 }
 #: The operations that can't be repeated. All others must hide a lost reply.
 NON_IDEMPOTENT_OPERATIONS = (
@@ -173,7 +173,7 @@ NON_IDEMPOTENT_OPERATIONS = (
         "Cache.rate_limit",
         "Counter.add",
         "Leaderboard.add",
-        "ObjectStore.add",
+        "ObjectStore.increment",
         "ObjectStore.set only_new",
     ),
 )

@@ -19,7 +19,7 @@ from clustrio.tools.laboratory.chaos.history import OUTCOME_FAIL, FaultSpan, Nod
 from clustrio.tools.laboratory.chaos.observer import NodeObserver
 from clustrio.tools.laboratory.chaos.plan import Promises
 from clustrio.tools.laboratory.chaos.recorder import HistoryRecorder
-from clustrio.tools.laboratory.chaos.verdict import evaluate_history
+from clustrio.tools.laboratory.chaos.verdict import judge
 
 from .histories import fault_span, final_read, make_history, probe_op, view_span, write_op
 
@@ -164,7 +164,7 @@ PASSING_OPERATIONS: list[Operation] = [write_op("k", 1, 10), *FAILOVER_PROBES]
 
 
 def test_chaos_verdict_passes_clean_failover_and_reports_timings() -> None:
-    verdict = evaluate_history(
+    verdict = judge(
         make_history(PASSING_OPERATIONS, [final_read("k", [1])], [fault_span("kill", 1100, 3000)])
     )
     assert verdict.has_passed, verdict.violations
@@ -193,16 +193,14 @@ def test_chaos_verdict_fails_when_availability_limit_is_exceeded(
         views,
         promises,
     )
-    verdict = evaluate_history(run_history)
+    verdict = judge(run_history)
     assert [finding.text for finding in verdict.violations] == [words]
     assert verdict.exit_code == 1
 
 
 def test_chaos_verdict_fails_run_without_any_acknowledged_write() -> None:
-    assert [
-        finding.checker for finding in evaluate_history(make_history(STEADY_PROBES)).violations
-    ] == []
-    assert [finding.checker for finding in evaluate_history(make_history()).violations] == ["load"]
+    assert [finding.checker for finding in judge(make_history(STEADY_PROBES)).violations] == []
+    assert [finding.checker for finding in judge(make_history()).violations] == ["load"]
 
 
 def test_linearizability_violation_fails_run_only_if_plan_requires_it() -> None:
@@ -212,7 +210,7 @@ def test_linearizability_violation_fails_run_only_if_plan_requires_it() -> None:
     ]
     for promised in (True, False):
         promises = Promises(linearizable=promised, lost_writes="any", stale_reads="any")
-        verdict = evaluate_history(
+        verdict = judge(
             make_history(operations, [final_read("r", 1, "register")], promises=promises)
         )
         assert verdict.stats.not_linearizable_keys == 1

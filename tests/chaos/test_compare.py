@@ -26,7 +26,7 @@ from clustrio.tools.laboratory.chaos.compare import (
 )
 from clustrio.tools.laboratory.chaos.history import History
 from clustrio.tools.laboratory.chaos.plan import FaultPlan, Plan
-from clustrio.tools.laboratory.chaos.verdict import evaluate_history
+from clustrio.tools.laboratory.chaos.verdict import judge
 from clustrio.tools.local.errors import WaitTimeoutError
 
 from .histories import fault_span, final_read, make_history, probe_op, view_span, write_op
@@ -60,7 +60,7 @@ def make_outcome(
         "story",
         CLUSTRIO_SERVER_NAME,
         number,
-        evaluate_history(failover_history(final_values, taken_over_ms)),
+        judge(failover_history(final_values, taken_over_ms)),
     )
 
 

@@ -19,7 +19,7 @@ from clustrio.tools.laboratory.chaos.contenders import (
     format_aligned_table,
     mark_unreplicated_writes_unknown,
 )
-from clustrio.tools.laboratory.chaos.verdict import evaluate_history
+from clustrio.tools.laboratory.chaos.verdict import judge
 
 from .histories import final_read, make_history, write_op
 
@@ -33,13 +33,13 @@ def test_chaos_wait_mode_counts_only_writes_confirmed_by_replica() -> None:
         write_op("k", 3, 30),
     ]
     lost = make_history(writes, [final_read("k", [])])
-    assert evaluate_history(lost).stats.lost_writes == 3
-    stats = evaluate_history(mark_unreplicated_writes_unknown(lost)).stats
+    assert judge(lost).stats.lost_writes == 3
+    stats = judge(mark_unreplicated_writes_unknown(lost)).stats
     assert (stats.acknowledged_writes, stats.lost_writes, stats.unknown_outcomes) == (1, 1, 2)
 
 
 def test_data_loss_table_sums_rounds_and_lists_servers_that_did_not_run() -> None:
-    verdict = evaluate_history(
+    verdict = judge(
         make_history([write_op("k", 1, 10), write_op("k", 2, 20)], [final_read("k", [1])])
     )
     stats = evolve(verdict.stats, stale_reads=3, not_linearizable_keys=1, checked_keys=5)

@@ -15,7 +15,7 @@ from clustrio.tools.laboratory.chaos.history import (
 )
 from clustrio.tools.laboratory.chaos.plan import Promises
 from clustrio.tools.laboratory.chaos.report import headline
-from clustrio.tools.laboratory.chaos.verdict import evaluate_history
+from clustrio.tools.laboratory.chaos.verdict import judge
 
 from .histories import fault_span, final_read, make_history, view_span, write_op
 
@@ -69,7 +69,7 @@ def test_write_still_on_replica_is_not_counted_as_lost_before_convergence() -> N
     run_history.converged_ms = None
     assert lost_values_and_reasons(run_history) == []
     assert failed_checkers(run_history) == ["lost-writes"]
-    assert headline(evaluate_history(run_history)).endswith(
+    assert headline(judge(run_history)).endswith(
         "1 key could not be read at the end, so writes may have been lost unnoticed."
     )
 

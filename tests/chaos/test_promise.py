@@ -20,7 +20,7 @@ from clustrio.tools.laboratory.chaos.promise import (
     random_plan,
     totals_by_scenario,
 )
-from clustrio.tools.laboratory.chaos.verdict import evaluate_history
+from clustrio.tools.laboratory.chaos.verdict import judge
 
 from .histories import final_read, make_history, write_op
 
@@ -30,7 +30,7 @@ def make_outcome(plan: str, final_values: list[int], round_number: int = 0) -> R
         [write_op("k", 1, 10), write_op("k", 2, 20)], [final_read("k", list(final_values))]
     )
     run.plan = plan_for_scenario("killed")
-    return RunOutcome(plan, "clustrio", round_number, evaluate_history(run))
+    return RunOutcome(plan, "clustrio", round_number, judge(run))
 
 
 def test_chaos_promise_fails_on_single_lost_write() -> None:

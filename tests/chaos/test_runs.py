@@ -17,7 +17,7 @@ from clustrio.tools.laboratory.chaos.history import (
 )
 from clustrio.tools.laboratory.chaos.plan import FaultPlan, Plan, Promises, WorkloadPlan
 from clustrio.tools.laboratory.chaos.run import run_on_addresses, run_plan
-from clustrio.tools.laboratory.chaos.verdict import evaluate_history
+from clustrio.tools.laboratory.chaos.verdict import judge
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 
@@ -61,7 +61,7 @@ def test_chaos_run_without_faults_finds_no_violations(server: str | None, mix: b
     plan = evolve(calm, duration_s=1.5, promises=evolve(calm.promises, unavailable_s=None))
     history = run_plan(plan, server=server, mix=mix)
     assert history.server == ("redis-server + clustrio" if mix else server or "clustrio")
-    verdict = evaluate_history(history)
+    verdict = judge(history)
     assert verdict.has_passed, verdict.violations
     assert verdict.stats.lost_writes == 0
     assert {each.workload for each in history.operations} >= {"register", "set", "transaction"}
@@ -75,7 +75,7 @@ def test_chaos_run_records_failover_and_downtime_after_primary_is_killed(
     # The node stays down long enough for an election, even on a busy machine.
     plan = make_short_plan(load_plan("smoke"), 16.0, FaultPlan("kill", 2.0, 13.5, ("primary:1",)))
     history = run_plan(plan, server=server)
-    verdict = evaluate_history(history)
+    verdict = judge(history)
     assert verdict.has_passed, verdict.violations
     failover = verdict.failovers[0]
     assert (failover.fault, failover.node, failover.successor) == ("kill", 0, 3)
@@ -97,7 +97,7 @@ def test_chaos_run_detects_lost_writes_when_all_nodes_crash() -> None:
     """All nodes crash at the same time, without persistence."""
     plan = make_short_plan(load_plan("smoke"), 4, FaultPlan("kill", 2.0, 0.2, ("all",)))
     plan = evolve(plan, workloads=(WorkloadPlan("append"), WorkloadPlan("register")))
-    verdict = evaluate_history(run_plan(plan, server="redis-server"))
+    verdict = judge(run_plan(plan, server="redis-server"))
     assert verdict.stats.lost_unexplained > 0
     assert verdict.exit_code == 1
 
@@ -109,7 +109,7 @@ def test_chaos_run_on_existing_cluster_discovers_nodes_and_applies_load() -> Non
     assert history.node_count == 3
     assert sorted(history.addresses) == sorted(cluster.addresses)
     assert sum(each.action == ACTION_WRITE for each in history.operations) > 10
-    assert evaluate_history(history).stats.lost_writes == 0
+    assert judge(history).stats.lost_writes == 0
 
 
 def test_chaos_run_executes_plan_file_and_saves_history(
@@ -135,4 +135,4 @@ def test_fill_disk_fault_causes_misconf_errors_but_no_lost_writes(server: str | 
     history = run_plan(plan, server=server)
     errors = {each.error[:7] for each in history.operations if each.node in (0, -1)}
     assert "MISCONF" in errors
-    assert evaluate_history(history).stats.lost_writes == 0
+    assert judge(history).stats.lost_writes == 0

@@ -53,7 +53,7 @@ def test_cluster_await_restore_rejects_clients_and_restores_only_once(
 
     deployment.directives = ("--cluster-await-restore", "yes")
     with monkeypatch.context() as patch:
-        patch.setattr(deployment, "are_ready", lambda: True)
+        patch.setattr(deployment, "all_pods_ready", lambda: True)
         deployment.install(Setup(2, 1, is_durable=is_durable))
     admin("shape", "--wait").assert_exit_code()
     assert not deployment.all_pods_ready()

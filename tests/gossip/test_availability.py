@@ -80,7 +80,7 @@ def test_primary_that_yielded_earlier_stays_primary_after_failback() -> None:
 
 
 def test_restarted_primary_can_wait_indefinitely_to_compare_with_replica() -> None:
-    world = formed_cluster(waits_for_all_copies=True)
+    world = formed_cluster(waits_for_all_shard_nodes=True)
     world.kill("D")
     sim = restart(world, "A", 10)
     world.run(12 * TIMEOUT_MS)
@@ -98,7 +98,7 @@ def test_restarted_replica_enters_serving_phase_directly() -> None:
 
 
 def test_isolated_primary_is_fenced_then_rejoins_without_comparing_data() -> None:
-    world = formed_cluster(suspect_on_refusal=True)
+    world = formed_cluster(suspects_on_refused_connect=True)
     sim = world.sims["A"]
     world.sims["D"].is_loading = True  # So that it can't be elected.
     world.cut("A")

@@ -64,7 +64,7 @@ def resolve_collision_by_id_only() -> bool:
     peer.shard_id, peer.config_epoch = sim.myself.shard_id, sim.myself.config_epoch
     epoch = sim.core.state.current_epoch
     fields = {"config_epoch": peer.config_epoch, "current_epoch": epoch, "slots": peer.slots}
-    sim.receive_from("B", messages.Ping(header("B", **fields, offset=10_000)))
+    sim.receive_from("B", messages.Ping(header("B", **fields, replication_offset=10_000)))
     # With the bug, the node with less data takes the newer epoch, and with it the slots that both
     # claim.
     return sim.core.state.current_epoch > epoch
@@ -324,12 +324,12 @@ def break_promises() -> bool:
 def fast_failover_cluster(
     replicas: int = 1, timeout_ms: int = 2 * TIMEOUT_MS, **options: object
 ) -> World:
-    """Return a cluster with `suspect_on_refusal`, in which the promises from its startup have
+    """Return a cluster with `suspects_on_refused_connect`, in which its startup promises have
     expired.
     """
     world = World(assigns_distinct_epochs=True)
     return world.cluster(
-        3, replicas, node_timeout_ms=timeout_ms, suspect_on_refusal=True, **options
+        3, replicas, node_timeout_ms=timeout_ms, suspects_on_refused_connect=True, **options
     )
 
 
@@ -357,14 +357,14 @@ def suspect_despite_link() -> bool:
 
 def suspect_early_in_mixed_cluster() -> bool:
     world = fast_failover_cluster()
-    world.sims["F"].configure(suspect_on_refusal=False)
+    world.sims["F"].configure(suspects_on_refused_connect=False)
     world.run(TIMEOUT_MS)
     return bool(kill_and_run_briefly(world, "A").events(events.NodeSuspected))
 
 
 def suspect_restarting_node_early() -> bool:
     return bool(
-        kill_and_run_briefly(fast_failover_cluster(prefers_restart=True), "A").events(
+        kill_and_run_briefly(fast_failover_cluster(prefers_restart_to_failover=True), "A").events(
             events.NodeSuspected
         )
     )

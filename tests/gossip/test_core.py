@@ -14,7 +14,14 @@ from ..support.gossip_world import World, header, id_of
 
 def test_gossip_output_fields_are_declared_in_execution_order() -> None:
     names = [field.name for field in attrs.fields(Outputs)]
-    assert names == ["save", "must_sync", "changes", "send", "links", "events"]
+    assert names == [
+        "state_to_save",
+        "must_fsync",
+        "changes",
+        "packets_to_send",
+        "link_actions",
+        "events",
+    ]
 
 
 def test_every_gossip_input_and_message_has_handler() -> None:

@@ -23,7 +23,7 @@ from clustrio.slots.history import (
 
 from ..support.gossip_world import SimNode, World, header
 
-#: The body of the extension for `Tip(1, 2, 3, "0123456789abcdef")` from a connected replica.
+#: The body of the extension for `BranchTip(1, 2, 3, "0123456789abcdef")` from a connected replica.
 DATA_TIP_BODY = bytes.fromhex(
     "0000000000000001 00000002 0000000000000003 0123456789abcdef 01 000000"
 )

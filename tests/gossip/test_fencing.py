@@ -13,7 +13,7 @@ WRITES_HELD_EVENT = events.WritesHeld(True)
 
 
 def make_cluster(primaries: int = 3, replicas: int = 1, **options: object) -> World:
-    options = {"suspect_on_refusal": True, **options}
+    options = {"suspects_on_refused_connect": True, **options}
     return World(assigns_distinct_epochs=True).cluster(
         primaries, replicas, node_timeout_ms=NODE_TIMEOUT_MS, **options
     )
@@ -72,7 +72,9 @@ def test_primary_accepts_writes_while_no_replica_can_be_elected(
     assert measure_writable_ms(world, NODE_TIMEOUT_MS - 500) == NODE_TIMEOUT_MS - 500
 
 
-@pytest.mark.parametrize("option", [{"suspect_on_refusal": False}, {"prefers_restart": True}])
+@pytest.mark.parametrize(
+    "option", [{"suspects_on_refused_connect": False}, {"prefers_restart_to_failover": True}]
+)
 @pytest.mark.parametrize("phase_ms", range(0, 1_000, 200))
 def test_without_fast_failover_writes_stop_before_node_timeout(
     option: dict[str, bool], phase_ms: int

@@ -40,8 +40,9 @@ def test_recorded_redis_bus_frame_decodes_to_expected_fields(name: str) -> None:
     header = message.header
     assert header is not None
     assert message_type(message) == expected["type"]
-    for field in ("sender", "current_epoch", "config_epoch", "offset", "port", "pport", "cport"):
+    for field in ("sender", "current_epoch", "config_epoch", "port", "pport", "cport"):
         assert getattr(header, field) == expected[field], field
+    assert header.replication_offset == expected["offset"]
     assert (header.ip, header.flags) == (expected["ip"], expected["flags"])
     assert header.cluster_ok is (expected["state"] == 0)
     assert header.message_flags == expected["message_flags"]

@@ -11,7 +11,10 @@ from clustrio.node.platforms import UnsupportedError
 from clustrio.tools.__main__ import main
 from clustrio.tools.up import status
 
-PRELUDE = "import sys; from clustrio.node.platforms import terminal; terminal.prepare_streams(); "
+PRELUDE = (
+    "import sys; from clustrio.node.platforms import terminal; "
+    "terminal.normalize_standard_streams(); "
+)
 
 
 def output_of(code: str, stdin_data: bytes = b"", encoding: str = "") -> bytes:

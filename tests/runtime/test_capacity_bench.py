@@ -39,6 +39,6 @@ def test_capacity_benchmark_fills_and_verifies_servers(
     options = ["--server", "clustrio", "--only", "html", "--maxmemory", "8", "--no-latency"]
     assert main([*options, "--samples", str(tmp_path), "--json"]) == 0
     (result,) = json.loads(capsys.readouterr().out)
-    assert result["memorized_share"] > 0.1
-    assert [*result["fills"]] == ["clustrio", "clustrio, compression"]
-    assert all(fill["verified_count"] > 0 for fill in result["fills"].values())
+    assert result["dictionary_overfit_share"] > 0.1
+    assert [*result["fill_results"]] == ["clustrio", "clustrio, compression"]
+    assert all(fill["verified_count"] > 0 for fill in result["fill_results"].values())

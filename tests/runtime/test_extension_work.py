@@ -28,7 +28,7 @@ def test_extension_waits_for_slow_shard_until_unreachable_or_timed_out(
     work_s: float, dies_s: float, expected: str, waited_s: float
 ) -> None:
     plane: Any = SimpleNamespace(
-        machine=MemoryNode(cluster_node_timeout=500).machine, flush_awake=None
+        machine=MemoryNode(cluster_node_timeout=500).machine, flush_woken_clients=None
     )
     clock, is_done = MockClock(), trio.Event()
     address, replies = Address("other", 1), dict[Address, Any]()

@@ -37,7 +37,7 @@ def test_gossip_simulation_is_independent_of_pythonhashseed() -> None:
         "from clustrio.tools.laboratory.sim.swarm import draw\n"
         f"run = Run(draw({SEED}, {SHORT_RUN_OPTIONS!r}))\n"
         "run.go()\n"
-        "print(run.digest())\n"
+        "print(run.event_fingerprint())\n"
     )
     found = set()
     for hash_seed in ("1", "2"):

@@ -210,10 +210,10 @@ def test_planner_takes_no_step_while_any_node_runs_without_cluster_join() -> Non
 
 
 def test_planner_drains_shard_in_small_steps_and_only_if_memory_suffices() -> None:
-    step = plan(cluster(4, used_bytes=70 << 20, limit_bytes=100 << 20)).step
+    step = plan(cluster(4, used_bytes=70 << 20, memory_limit_bytes=100 << 20)).step
     assert step is not None
     assert (step.kind, len(step.slots)) == (StepKind.MOVE_SLOTS, SLOTS_PER_STEP)
-    full = cluster(4, used_bytes=80 << 20, limit_bytes=100 << 20)
+    full = cluster(4, used_bytes=80 << 20, memory_limit_bytes=100 << 20)
     found = plan(full)
     assert (found.state, found.step) == (PlanState.BLOCKED, None)
     assert found.reason.startswith("3 shards have no room for 320 MB")

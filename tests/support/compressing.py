@@ -63,7 +63,7 @@ class ForcedCompressionPatch:
             keyspace.use_codec(self.codec)
 
         self._patch.setattr(Keyspace, "__init__", initialize_with_codec)
-        for name in ("receive", "proceed"):
+        for name in ("receive", "run_backlog"):
             self._patch.setattr(
                 RequestRunner, name, self._with_compression_pass(getattr(RequestRunner, name))
             )

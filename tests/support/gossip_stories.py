@@ -200,9 +200,11 @@ class Story:
         if "slots" in options:
             mask = sum(1 << slot for slot in _parse_slots([options["slots"]]))
             head = attrs.evolve(head, slots=mask_to_bitmap(mask))
-        for name in ("current_epoch", "config_epoch", "offset"):
+        for name in ("current_epoch", "config_epoch"):
             if name in options:
                 head = attrs.evolve(head, **{name: int(options[name], 0)})  # type: ignore[arg-type]
+        if "offset" in options:
+            head = attrs.evolve(head, replication_offset=int(options["offset"], 0))
         if "replica_of" in options:
             text = options["replica_of"]
             head = attrs.evolve(head, replica_of=None if text == "-" else id_of(text))

@@ -170,7 +170,7 @@ class World:
         )
         options.setdefault("node_timeout_ms", 2_000)
         # Most tests kill a node to observe what happens after the node timeout.
-        options.setdefault("suspect_on_refusal", False)
+        options.setdefault("suspects_on_refused_connect", False)
         config = Config(port=6379, cport=16_379, **options)
         data = Dataset(id_of(name))
         sim = SimNode(
@@ -347,7 +347,7 @@ def header(name: str, **fields: object) -> Header:
         "sender": id_of(name),
         "current_epoch": 0,
         "config_epoch": 0,
-        "offset": 1,
+        "replication_offset": 1,
         "port": 6379,
         "cport": 16_379,
         "flags": NodeFlag.PRIMARY,

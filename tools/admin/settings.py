@@ -124,7 +124,7 @@ _READERS_BY_KIND: Final = {
 
 
 def find_differences(expected: ClusterWideConfig, found: ClusterWideConfig) -> list[Difference]:
-    """Return the differences between a node (`found`) and the reference (`reference_value`)."""
+    """Return the differences between a node (`found`) and the reference (`expected`)."""
     different: list[Difference] = []
     for kind, reference in expected.items():
         own = found[kind]

@@ -486,7 +486,7 @@ def _invalidation_age_us(generation: Reply, now: Reply) -> float:
 
 
 async def wait_for_change(watch: KeyWatch, timeout_ms: float) -> None:
-    """Wait until a key changes or `left_ms` has passed. A negative value means no timeout."""
+    """Wait until a key changes or `timeout_ms` has passed. A negative value means no timeout."""
     if watch.is_unchanged:
         changed = anyio.Event()
         watch.listeners.append(changed.set)

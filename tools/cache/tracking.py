@@ -59,7 +59,7 @@ class KeyWatches:
             watch.mark_changed()
 
     def invalidate_threadsafe(self, key: bytes) -> bool:
-        """Invalidate a key's watch from any thread. If there is one, `changed` must follow."""
+        """Invalidate a key's watch from any thread. If there is one, `notify_changed` is due."""
         watch = self._watches.get(key)
         if watch is not None:
             watch.is_unchanged = False

@@ -72,7 +72,7 @@ def main(arguments: Sequence[str]) -> int:
         only_checks=options.check,
         lists_keys=not options.summary,
         largest_key_count=max(options.top, 0),
-        truncates_at_error=options.repair_cluster,
+        truncates_at_error=options.fix,
     )
     try:
         with request.path.open("rb") as file:

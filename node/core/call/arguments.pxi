@@ -85,7 +85,7 @@ cdef class CallBase:
     cdef bint has_replacements
     # Whether changes have consumers, and whether any of them needs the changed keys.
     cdef bint has_consumers, records_events
-    # The indexes of the arguments saved by `remember`.
+    # The indexes of the arguments saved by `remember_arg`.
     cdef int *remembered_indexes
     cdef int remembered_capacity
     cdef readonly int remembered_count

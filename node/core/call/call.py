@@ -303,13 +303,13 @@ class Call:
     def key_string(self, index: int) -> Slice:
         """Return a key's string. If the key is missing, return b"" and set `is_key_missing`."""
         store, key = self._store, self.args[index]
-        text = store.string_for_write(key) if self._is_write else store.string(key)
+        text = store.string_for_write(key) if self._is_write else store.get_string(key)
         self.is_key_missing = text is None
         return text or b""
 
     def key_string_as_read(self, index: int) -> Slice:
         """Like `key_string`, but count a hit or miss even if the command is a write."""
-        text = self._store.string(self.args[index])
+        text = self._store.get_string(self.args[index])
         self.is_key_missing = text is None
         return text or b""
 
@@ -329,19 +329,19 @@ class Call:
         """
         store, key = self._store, self.args[index]
         if expire_at_ms == KEEP_TTL:
-            store.overwrite(key, text)
+            store.overwrite_keeping_ttl(key, text)
         else:
             store.lookup_no_touch(key)  # Report an expired key before replacing it.
             store.set(key, text)
-        store.changed(key, "$", event)
+        store.record_change(key, "$", event)
         if expire_at_ms > 0:
-            store.expire_at(key, expire_at_ms)
+            store.set_expiry(key, expire_at_ms)
             store.effects.record_event(store.index, key, "g", b"expire")
 
     def set_string_keep_ttl(self, index: int, text: Slice, event: bytes) -> None:
         """Store a string in an open key, preserving its TTL."""
-        self._store.put(self.args[index], text)
-        self._store.changed(self.args[index], "$", event)
+        self._store.set_keeping_ttl(self.args[index], text)
+        self._store.record_change(self.args[index], "$", event)
 
     def set_integer_keep_ttl(self, index: int, number: int, event: bytes) -> None:
         """Like `set_string_keep_ttl`, but for an integer."""
@@ -363,7 +363,7 @@ class Call:
             text = bytearray(old)
         text += bytes(max(0, size - len(text)))
         if text is not old:
-            self._store.put(self.args[index], text)
+            self._store.set_keeping_ttl(self.args[index], text)
         edited: Slice = text
         return edited
 
@@ -372,19 +372,19 @@ class Call:
 
         Growing it counts as a change.
         """
-        self._store.changed(self.args[index], "$", event, count)
+        self._store.record_change(self.args[index], "$", event, count)
 
     def append_string(self, index: int, old: Slice, more: Slice, event: bytes) -> None:
         """Append to the string of an open key."""
         self._store.save_key_before_change(self.args[index])
-        value = self._store.stored(self.args[index])
+        value = self._store.get_even_if_expired(self.args[index])
         if type(value) is bytearray:
             value += more
         else:
-            self._store.put(
+            self._store.set_keeping_ttl(
                 self.args[index], more if self.is_key_missing else bytearray(old + more)
             )
-        self._store.changed(self.args[index], "$", event)
+        self._store.record_change(self.args[index], "$", event)
 
     def delete(self, index: int, event: bytes) -> bool:
         """Delete a key of any type, and return whether it existed."""
@@ -395,8 +395,8 @@ class Call:
             return False
         store.delete(key)
         if type(value) is not bytes:
-            self.client.context.garbage.free_later(value)
-        store.changed(key, "g", event)
+            self.client.context.lazy_free.free_later(value)
+        store.record_change(key, "g", event)
         return True
 
     def expire_at_ms(self, index: int) -> int:
@@ -410,13 +410,15 @@ class Call:
         if expire_at_ms == NEVER_EXPIRES:
             store.persist(key)
         else:
-            store.expire_at(key, expire_at_ms)
-        store.changed(key, "g", event)
+            store.set_expiry(key, expire_at_ms)
+        store.record_change(key, "g", event)
 
     def reply_type(self, index: int) -> None:
         """Add the reply of TYPE for an open key."""
         store = self._store
-        self._replies.append(b"+%b\r\n" % store._type_name(store.stored(self.args[index])))
+        self._replies.append(
+            b"+%b\r\n" % store._type_name(store.get_even_if_expired(self.args[index]))
+        )
 
     def open_collection(self, index: int, kind: type[T], letter: str) -> T:
         """Return a key's collection, or an empty one if it is missing. Used by `list_at` etc.
@@ -432,7 +434,7 @@ class Call:
         value = store.typed_for_write(key, kind) if self._is_write else store.get_typed(key, kind)
         self.is_key_missing = value is None
         if value is None:
-            value = kind(limits=self.client.context.limits)  # type: ignore[call-arg]
+            value = kind(limits=self.client.context.encoding_limits)  # type: ignore[call-arg]
         self._opened_keys.append(_OpenKey(key, value, letter, is_new=self.is_key_missing))
         return value  # type: ignore[no-any-return]
 
@@ -449,10 +451,10 @@ class Call:
                 store.set(key, value)
             elif store.codec is not None:
                 store._on_value_unpacked(key)  # It may have shrunk enough to be compressed.
-            store.changed(key, opened.letter, event, count)
+            store.record_change(key, opened.letter, event, count)
             return
         store.delete(key)
-        store.changed(key, opened.letter, event, count)
+        store.record_change(key, opened.letter, event, count)
         store.effects.record_event(store.index, key, "g", b"del")
 
     def record_change_ignoring_watch(self, index: int, event: bytes, count: int) -> None:
@@ -470,7 +472,7 @@ class Call:
     ) -> None:
         """Store a new, non-empty collection, replacing any existing value."""
         self._store.set(self.args[index], value)
-        self._store.changed(self.args[index], letter, event, count)
+        self._store.record_change(self.args[index], letter, event, count)
 
     # --- propagation ------------------------------------------------------------------------------
 

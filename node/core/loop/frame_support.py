@@ -14,7 +14,7 @@ def arg_to_bytes(value: Any) -> bytes:
 
 def session_monotonic_ns(session: Any) -> int:
     """Return the monotonic time in nanoseconds."""
-    nanoseconds: int = session.context.timer()
+    nanoseconds: int = session.context.timer_ns()
     return nanoseconds
 
 

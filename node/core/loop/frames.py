@@ -99,9 +99,9 @@ class ScriptState:
     ) -> None:
         """Start a script. If `first_key` isn't 0, that argument may determine the slot."""
         gate = self._gate
-        if session.gated and gate.monitor is not None:
+        if session.gated and gate.monitor_callback is not None:
             # MONITOR must show the script before its commands, so the gate can't do this.
-            gate.monitor(session, args)
+            gate.monitor_callback(session, args)
         if rules is not self.command_rules:
             self.command_rules, self.read_only = rules, rules.read_only
             self._allows_cross_slot = rules.allow_cross_slot
@@ -379,7 +379,7 @@ class ArgumentReader:
 class SingleValueCommandBase:
     """A command that calls a function with the value of its only key as first argument."""
 
-    #: `here.running` is the `ExtensionFrame` of this thread.
+    #: `thread_local.running_command` is the `ExtensionFrame` of this thread.
     thread_local: Any
     function: Callable[..., Any]
     value_type: Any
@@ -389,7 +389,7 @@ class SingleValueCommandBase:
     is_write: bool
 
     def __call__(self, session: SessionBase, args: list[bytes]) -> bytes:
-        frame: ExtensionFrame = self.thread_local.running
+        frame: ExtensionFrame = self.thread_local.running_command
         database, key, function = session.db, args[1], self.function
         frame.session, frame.has_declared_no_change = session, False
         found = value = lookup_key_value(database, key, self.is_write)
@@ -409,7 +409,7 @@ class SingleValueCommandBase:
         if self.is_write and not frame.has_declared_no_change and value is not None:
             if found is None:
                 database.set(key, value)
-            database.changed(key, "d", self.keyspace_event)
+            database.record_change(key, "d", self.keyspace_event)
         return encode_reply(frame, session, result, self.is_write)
 
     def value_if_missing_or_wrong_type(self, found: Any) -> Any:
@@ -452,20 +452,20 @@ class ScriptLikeCommand:
 
         Return the state for `end_nested_calls`.
         """
-        self._frame = self.thread_local.running
+        self._frame = self.thread_local.running_command
         # A script may have called this command.
         is_outermost = self.script_state.session is None
         if is_outermost:
             self.script_state.begin(session, args[0], args, self.command_rules, self.first_key)
         may_block, session.may_block = session.may_block, False
-        session.db.effects.depth += 1
+        session.db.effects.nesting_depth += 1
         return session.db, may_block, is_outermost, self._frame.begin(session, self.function)
 
     def end_nested_calls(self, session: SessionBase, before: tuple[Any, ...]) -> None:
         """End the section, and propagate its commands instead of the request."""
         session.db, session.may_block, is_outermost, started_ns = before
         self._frame.end(started_ns)
-        session.db.effects.depth -= 1
+        session.db.effects.nesting_depth -= 1
         if is_outermost:
             self.script_state.end()
         if session.db.effects.has_consumers:

@@ -86,7 +86,7 @@ cdef class HeldReplies:
 
     @property
     def has_released_replies(self):
-        """Whether `take` would return anything."""
+        """Whether `take_released` would return anything."""
         return self._is_due()
 
     cdef inline bint _is_due(self) except -1:

@@ -14,8 +14,8 @@ cdef enum:
     LONG_READ_BYTES = 262144
     # Replies are sent before the end of a pass once they exceed this size. See `_send_early`.
     EARLY_SEND_BYTES = 98304
-    # The minimum duration reported to `on_slow`. If the configured threshold is lower, all requests
-    # go through the gate instead.
+    # The minimum duration reported to `on_slow_command`. If the configured threshold is lower, all
+    # requests go through the gate instead.
     SLOW_NS = 1000000
     # The maximum number of keys to evict before one request.
     EVICTIONS_PER_REQUEST_MAX = 32
@@ -165,10 +165,10 @@ cdef class Loop(Requests):
             store.prefetch_keys(keys, count, 1)
 
     def run(self, SessionBase client, bytes data not None, size_t limit=0):
-        """Execute requests and return the replies. Set `rest` to the number of unconsumed bytes.
+        """Execute requests and return the replies. Set `unconsumed_bytes`.
 
         Execution stops at an incomplete or unusual request, after a command that blocks, or once
-        the replies exceed `turn_bytes`.
+        the replies exceed `reply_bytes_per_turn_max`.
         """
         cdef size_t start = self.replies.size
         cdef size_t size = PyBytes_GET_SIZE(data)
@@ -330,7 +330,7 @@ cdef class Loop(Requests):
             return False
         if not self._has_last_script():
             self.last_script = copy_to_bytes(&self.args[1])
-        is_simple = (<EvalCommand>command.function).is_simple_in_c(self.last_script)
+        is_simple = (<EvalCommand>command.function).is_cached_without_flags_in_c(self.last_script)
         if not is_simple:
             self.last_script = None  # Don't keep arbitrary input alive; it may be huge.
         return is_simple
@@ -844,7 +844,7 @@ cdef class Loop(Requests):
         return self.needs_guard
 
     cdef bint _handle_ack(self, SessionBase client) except -1:
-        """If a member's request is `ACK term offset`, pass it to `on_ack` and return True."""
+        """If a member sent `ACK term offset`, pass it to `on_durable_ack` and return True."""
         cdef int64_t term = 0, offset = 0
         if not (is_option(&self.args[0], b"ACK")
                 and parse_int(self.args[1].at, self.args[1].size, &term)

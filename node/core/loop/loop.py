@@ -251,7 +251,7 @@ class Loop:
         self.pipeline_count = self.pipelined_requests = 0
         #: Set while replies are held.
         self.held_replies: HeldReplies | None = None
-        #: The first bytes of one in every `SAMPLED_READS` reads, for hot key detection.
+        #: The first bytes of one in every `READS_PER_HOT_KEY_SAMPLE` reads, for hot key detection.
         self.hot_key_samples: list[bytes] = []
 
     def set_command_table(self, commands: Mapping[bytes, CommandBase]) -> None:

@@ -39,12 +39,14 @@ cdef struct Zstd:
     size_t (*decompress_usingDDict)(void *, char *, size_t, const char *, size_t, void *) noexcept
 
 cdef Zstd zstd
-# The working memory of all direct calls, which the GIL protects. It exists while a `Coder` uses it.
+# The working memory of all direct calls, which the GIL protects. It exists while a
+# `DictionaryUsage` uses it.
 cdef void *COMPRESSION_CONTEXT = NULL
 cdef void *DECOMPRESSION_CONTEXT = NULL
 cdef int DIRECT_CODERS = 0
 cdef char FRAME[FRAME_BYTES]
-# Borrowed references, indexed by number. All values of a `Coder` together own one reference to it.
+# Borrowed references, indexed by number. All values of a `DictionaryUsage` together own one
+# reference to it.
 cdef PyObject *CODERS[CODERS_MAX]
 
 

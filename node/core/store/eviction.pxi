@@ -38,7 +38,7 @@ cdef class AccessStats(Table):
         """Return the access counter after applying decay."""
         cdef uint32_t stamp = entry.access >> 8, counter = stamp & LFU_MAX, decay = 0
         if self.adaptive_policy is not None:
-            return LFU_COUNTER_INITIAL + self.adaptive_policy.count_of_in_c(stamp)
+            return LFU_COUNTER_INITIAL + self.adaptive_policy.use_count_of_in_c(stamp)
         if self.lfu_decay_minutes > 0:
             decay = (<uint32_t>(self.clock.now_ms // 60000) - (stamp >> 8)) & 0xFFFF
             decay //= <uint32_t>self.lfu_decay_minutes
@@ -84,7 +84,7 @@ cdef class AccessStats(Table):
         if self.adaptive_policy is not None:
             self.written_slot, self.written_hash = entry_ref.slot, entry_ref.hash
             if old_stamp < 0:
-                stamp = self.adaptive_policy.stamp_of_new_in_c(
+                stamp = self.adaptive_policy.stamp_for_new_key_in_c(
                     self.identity_of(key_of(entry), key_size(entry)), eviction_bytes_of(entry))
             else:
                 stamp |= old_stamp & 15
@@ -128,7 +128,7 @@ cdef class AccessStats(Table):
         """Set the stamp of a key whose last access time is unknown."""
         cdef uint32_t stamp = self.fresh_stamp()
         if self.adaptive_policy is not None:
-            stamp = self.adaptive_policy.stamp_of_loaded_in_c(
+            stamp = self.adaptive_policy.stamp_for_loaded_key_in_c(
                 entry.access >> 8 & 15 if has_count else 0)
         entry.access = stamp << 8 | (entry.access & 255)
 
@@ -169,7 +169,7 @@ cdef class AccessStats(Table):
         """Set a key's idle time or access frequency. Pass -1 for an unknown value."""
         cdef uint32_t stamp = self.fresh_stamp()
         if self.adaptive_policy is not None:
-            stamp = self.adaptive_policy.stamp_of_loaded_in_c(frequency - LFU_COUNTER_INITIAL)
+            stamp = self.adaptive_policy.stamp_for_loaded_key_in_c(frequency - LFU_COUNTER_INITIAL)
         elif self.access_metric != TRACK_FREQUENCY and idle_s >= 0:
             stamp = (stamp - <uint32_t>min(idle_s, STAMP_MASK)) & STAMP_MASK
         elif self.access_metric == TRACK_FREQUENCY and frequency >= 0:
@@ -192,7 +192,7 @@ cdef class AccessStats(Table):
                 return 0
             if self.has_expired(entry):
                 return INT64_MAX
-            return self.adaptive_policy.rank_of_in_c(
+            return self.adaptive_policy.eviction_rank_in_c(
                 entry.access >> 8, eviction_bytes_of(entry), self.weight)
         if order == EVICT_BY_EXPIRY:
             return (<uint64_t>1 << 63) - <uint64_t>expiry_of(entry)

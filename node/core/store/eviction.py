@@ -41,7 +41,8 @@ class AccessStats:
         self.adaptive_policy: AdaptivePolicy | None = None
         #: Tracks a sample of keys for the miss-ratio curve.
         self.reuse_sample: ReuseSample | None = None
-        #: Lets `adaptive` and `reuse` distinguish keys of different databases. Less than 2**44.
+        #: Lets `adaptive_policy` and `reuse_sample` distinguish keys of different databases. Less
+        #: than 2**44.
         self.database_hash_salt = 0
         self._key_hash_seed = seed >> 64 & 0xFFFFFFFF
         #: The most recently written key. The adaptive policy evicts it only as a last resort.

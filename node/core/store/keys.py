@@ -26,7 +26,7 @@ def rename_or_copy_key(call: Call, target: Any, is_copy: bool, may_replace: bool
 
     Return False if the destination exists and may not be replaced.
     """
-    garbage = call.client.context.garbage if may_replace else None
+    garbage = call.client.context.lazy_free if may_replace else None
     how = "copy" if is_copy else "rename"
     return bool(
         call.client.db.rename_move_or_copy_key(call.arg(1), target, call.arg(2), how, garbage)

@@ -56,7 +56,9 @@ def reply_scan(call: Call, cursor: int, end: int, count: int, pattern: int, kind
         store.effects.deliver(is_one=False)  # for expired keys found above
     if kind:
         name = call.arg(kind).lower()
-        keys = [key for key in keys if store._type_name(store.stored(key)).lower() == name]
+        keys = [
+            key for key in keys if store._type_name(store.get_even_if_expired(key)).lower() == name
+        ]
     call.reply_array(2)
     call.reply_bulk(b"%d" % cursor)
     call.reply_array(len(keys))
@@ -70,7 +72,9 @@ def reply_collection_scan(
 
     A compact collection is returned in a single step.
     """
-    cursor, members = (0, value.in_order()) if value.is_compact else value.scan(cursor, count)
+    cursor, members = (
+        (0, value.members_in_reply_order()) if value.is_compact else value.scan(cursor, count)
+    )
     matches = matcher_and_slot_range(call.arg(pattern))[0] if pattern else None
     # Redis formats scores differently when the sorted set uses the compact encoding.
     text_of = format_double_shortest if value.is_compact else format_double_17g

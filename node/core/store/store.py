@@ -436,14 +436,14 @@ class Store(CompressingStore):
         for name in (
             "_values",
             "_expiries",
-            "_stamps",
-            "_sizes",
+            "_access_stamps",
+            "_collection_sizes",
             "_incompressible_keys",
             "_unsaved",
             "access_metric",
-            "adaptive",
+            "adaptive_policy",
             "_candidates",
-            "_round",
+            "_keys_left_to_sample",
             "volatile_key_count",
             "used_bytes",
         ):

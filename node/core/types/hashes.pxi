@@ -84,7 +84,7 @@ cdef class HashValue(Members):
     cdef Slice read_field(self, Slice field) noexcept:
         """Return a field's value, which is valid until the next modification.
 
-        If the field is missing, set `is_missing` and return an empty string.
+        If the field is missing, set `was_field_missing` and return an empty string.
         """
         cdef Member member
         cdef Slice text

@@ -23,6 +23,6 @@ def add_elements(call: Call, text: Slice) -> int:
     except hyperloglog_format.CorruptedHyperLogLogError:
         return -1
     if changes:
-        call._store.put(call.arg(1), new)
+        call._store.set_keeping_ttl(call.arg(1), new)
         call.record_string_edit(1, b"pfadd", changes)
     return changes

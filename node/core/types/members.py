@@ -19,7 +19,8 @@ def encode_members(
     Return the data and the next position, which is 0 at the end. The pure-Python core encodes
     everything in one call. Strings longer than `longest` bytes are always passed to `encode`.
     """
-    return b"".join(map(encode, value.texts())), 0
+    texts = value.flat_fields_and_values() if isinstance(value, dict) else value.unordered_members()
+    return b"".join(map(encode, texts)), 0
 
 
 def field_batch(value: Any, start: int) -> tuple[list[tuple[bytes, bytes, int | None]], int]:

@@ -65,7 +65,7 @@ def sort_rows_at(call: Call, index: int) -> SortRows:
         # Redis permanently converts the sorted set from a listpack, and clients can observe that.
         # The other encoding can't be compressed, so a read would then take a lot of memory.
         value.is_compact = False
-        call._store._open(call.args[index], value)
+        call._store._unpack_for_write(call.args[index], value)
     return SortRows(value)
 
 

@@ -34,12 +34,12 @@ cdef class ConsumerGroup:
     cdef readonly dict consumers
     cdef readonly Consumer xnack_placeholder
     cdef readonly int64_t pending_count
-    # The current pending entry, set by `find` and `step`.
+    # The current pending entry, set by `select_pending` and `next_pending`.
     cdef readonly StreamId current_pending_id
     cdef readonly int64_t delivered_at_ms, delivery_count
     cdef readonly Consumer current_entry_owner
     cdef BlockArray pending
-    # The remaining range for `step`.
+    # The remaining range for `next_pending`.
     cdef StreamId min_id, max_id
     cdef Consumer reader
     cdef list idle
@@ -63,7 +63,7 @@ cdef class ConsumerGroup:
             <PendingEntry *>record_of(&self.pending, entry_id, sizeof(PendingEntry)))
 
     cpdef void seek_pending(self, StreamId min_id, StreamId max_id, Consumer consumer=None):
-        """Prepare `step` to iterate over a range of pending entries, optionally of one consumer."""
+        """Prepare `next_pending` to visit a range of pending entries, or only one consumer's."""
         self.min_id, self.max_id, self.reader = min_id, max_id, consumer
 
     cpdef bint next_pending(self):
@@ -123,7 +123,7 @@ cdef class ConsumerGroup:
         return [entry_id for _, entry_id in sorted(ranks)]
 
     cpdef int seek_idle(self, int64_t until_ms) except -1:
-        """Prepare `step_idle` to visit entries last delivered by `until_ms`, oldest first."""
+        """Prepare `next_idle` to visit entries last delivered by `until_ms`, oldest first."""
         cdef uint32_t number, index
         cdef IdBlock *block
         cdef PendingEntry *pending

@@ -188,7 +188,7 @@ cdef class StreamValue(Collection):
     # --- reading ---
 
     cpdef void seek(self, StreamId min_id, StreamId max_id, bint is_reversed=False):
-        """Prepare `step` to iterate over a range. Adding or removing entries invalidates it."""
+        """Prepare `next_entry` to iterate a range. Adding or removing entries invalidates it."""
         self.min_id, self.max_id, self.is_reversed = min_id, max_id, is_reversed
         self.position = NULL
         self.number = count_blocks_up_to(&self.nodes, max_id if is_reversed else min_id)

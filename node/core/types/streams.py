@@ -53,7 +53,7 @@ class StreamValue:
         self.groups: dict[bytes, ConsumerGroup] = {}
         #: The state of idempotent producers, or None until one has added an entry.
         self.producers: IdempotentProducers | None = None
-        #: The current entry, set by `step`.
+        #: The current entry, set by `next_entry`.
         self.current_entry_id = 0
         self.current_fields: Fields = ()
         self._seek_iterator: Iterator[Entry] = iter(())
@@ -81,7 +81,7 @@ class StreamValue:
     # --- reading -----------------------------------------------------------------------------
 
     def seek(self, min_id: StreamId, max_id: StreamId, is_reversed: bool = False) -> None:
-        """Prepare `step` to iterate over a range. Adding or removing entries invalidates it."""
+        """Prepare `next_entry` to iterate a range. Adding or removing entries invalidates it."""
         self._seek_iterator = self._entries_between(min_id, max_id, is_reversed)
 
     def next_entry(self) -> bool:

@@ -112,7 +112,7 @@ class Vectors:
         distances = numpy.concatenate(found, dtype="d")
         distances[numpy.isnan(distances)] = inf
         is_match = (numbers > 0) & (numbers <= newest) & (distances <= radius)
-        if count is not None and count < is_match.checked_add():
+        if count is not None and count < is_match.sum():
             is_match &= distances <= numpy.partition(distances[is_match], count)[count]
         numbers, distances = numbers[is_match], distances[is_match]
         order = numpy.lexsort((numbers, distances))[:count]
@@ -141,7 +141,7 @@ def dot_products_with_rows(rows: Any, row: bytes, *, are_bits: bool) -> bytes:
     for start in range(0, len(matrix), step):
         some = matrix[start : start + step]
         if are_bits:
-            results[start : start + step] = counts[some ^ query].checked_add(axis=1, dtype="i")
+            results[start : start + step] = counts[some ^ query].sum(axis=1, dtype="i")
         else:
             results[start : start + step] = numpy.einsum("ij,j->i", some, query, dtype="d")
     return bytes(results.data)

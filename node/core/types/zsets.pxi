@@ -12,7 +12,7 @@ cdef enum:
 
 cdef class ZSetValue(ScoreOrder):
     cdef public bint is_compact
-    # The score set by `find`, and the range set by `remember`.
+    # The score set by `find`, and the range set by `select_rank_range`.
     cdef double found_score
     cdef int64_t selected_start, selected_stop
 

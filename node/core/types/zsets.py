@@ -151,7 +151,7 @@ class ZSetValue(dict[bytes, float], ScannableCollection, Packable):
         return self._sorted_pairs()[rank][0]
 
     def select_rank_range(self, start: int, stop: int) -> None:
-        """Store the range of ranks that a command operates on in `start` and `stop`."""
+        """Store the range of ranks that a command operates on."""
         self.selected_start, self.selected_stop = start, stop
 
     # --- for Python ------------------------------------------------------------------------------

@@ -54,7 +54,7 @@ _FLAG_TOGGLE_RULES: Final = {
 
 
 class UnmatchedParenthesisError(Exception):
-    """A selector is missing its closing parenthesis. `word` is its first argument."""
+    """A selector is missing its closing parenthesis. `first_arg` is its first argument."""
 
     def __init__(self, first_arg: bytes) -> None:
         super().__init__(first_arg)

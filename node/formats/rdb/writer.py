@@ -96,7 +96,9 @@ class RdbLayout:
     def version_depends_on_values(self, database: Database) -> bool:
         """Return whether the database may contain a value that needs a newer RDB version."""
         limits = database.limits
-        return bool(limits.has_field_ttls or limits.producers or is_type_defined(ARRAY_TYPE_NAME))
+        return bool(
+            limits.has_field_ttls or limits.stream_producers or is_type_defined(ARRAY_TYPE_NAME)
+        )
 
     def raise_version_for_value(self, value: object) -> None:
         """Increase the RDB version if the value requires it."""

@@ -78,7 +78,7 @@ def rows_reply(total: int, rows: list[FormattedRow], warnings: list[str]) -> Any
 class Cursors(dict[int, Cursor]):
     """The cursors of a database, by number."""
 
-    def delete_idle(self, now_ms: int) -> None:
+    def expire(self, now_ms: int) -> None:
         """Delete cursors that have been idle for too long."""
         for cursor_id, cursor in [*self.items()]:
             if now_ms - cursor.last_used_ms > cursor.options.max_idle_ms:
@@ -92,7 +92,7 @@ class Cursors(dict[int, Cursor]):
 def active_cursors() -> Cursors:
     """Return the unexpired cursors of the client's database."""
     cursors: Cursors = scratch().setdefault(_CURSORS_SCRATCH_KEY, Cursors())
-    cursors.delete_idle(now_ms())
+    cursors.expire(now_ms())
     return cursors
 
 

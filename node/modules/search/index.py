@@ -240,7 +240,7 @@ class Index:
         with index_update_budget(self._budget):
             if self.schema.document_type != b"JSON":
                 return [_parse_hash_fields(column, documents) for column in self.columns.values()]
-            values = [each.read() for each in documents]
+            values = [each.parsed_value() for each in documents]
             return [
                 [
                     _parse_json_field(column, self._json_path_by_field[name], value)

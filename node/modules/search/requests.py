@@ -133,7 +133,7 @@ def _parse_limit_option(request: SearchRequest, args: ArgReader) -> None:
 OptionParsers = Mapping[bytes, Callable[[SearchRequest, ArgReader], object]]
 #: Options shared by all commands that take a query.
 COMMON_QUERY_OPTION_PARSERS: Final[OptionParsers] = {
-    b"VERBATIM": _option_setter("has_stems", lambda args: False),
+    b"VERBATIM": _option_setter("uses_stemming", lambda args: False),
     b"SLOP": _option_setter("slop", lambda args: args.take_integer("SLOP")),
     b"INORDER": _option_setter("is_in_order", lambda args: True),
     b"PARAMS": _option_setter("parameters", _parse_parameters),
@@ -144,15 +144,15 @@ COMMON_QUERY_OPTION_PARSERS: Final[OptionParsers] = {
 }
 _SEARCH_OPTIONS: Final[OptionParsers] = {
     **COMMON_QUERY_OPTION_PARSERS,
-    b"NOCONTENT": _option_setter("has_content", lambda args: False),
-    b"WITHSCORES": _option_setter("has_scores", lambda args: True),
+    b"NOCONTENT": _option_setter("returns_content", lambda args: False),
+    b"WITHSCORES": _option_setter("returns_scores", lambda args: True),
     b"RETURN": _parse_return_fields,
     b"SORTBY": _parse_sortby,
     b"FILTER": _parse_numeric_filter,
     b"GEOFILTER": _parse_geofilter,
     b"LIMIT": _parse_limit_option,
-    b"INKEYS": _option_setter("keys", lambda args: args.take_counted_list("INKEYS")),
-    b"INFIELDS": _option_setter("text_fields", lambda args: args.take_counted_list("INFIELDS")),
+    b"INKEYS": _option_setter("inkeys", lambda args: args.take_counted_list("INKEYS")),
+    b"INFIELDS": _option_setter("infields", lambda args: args.take_counted_list("INFIELDS")),
 }
 
 

@@ -61,7 +61,7 @@ def _require_finite_norm(vector: Any) -> Any:
 def _norm(vector: Any) -> Any:
     # Don't use matrix multiplication here or in `project`: its rounding depends on the CPU, and
     # replicas must store identical values.
-    return np.float32(np.sqrt(np.square(vector, dtype="f8").checked_add()))
+    return np.float32(np.sqrt(np.square(vector, dtype="f8").sum()))
 
 
 def _normalize_and_encode(encoding: Float32Encoding, vector: Any) -> tuple[Any, float, float]:
@@ -139,7 +139,7 @@ class VectorSet(Value, name="vectorset", version=1000):
     def project(self, vector: Any) -> Any:
         """Reduce a vector's dimensions with this set's projection matrix."""
         with np.errstate(over="ignore", invalid="ignore"):
-            reduced = (self.projection_matrix * vector).checked_add(axis=1, dtype="f8").astype("f4")
+            reduced = (self.projection_matrix * vector).sum(axis=1, dtype="f8").astype("f4")
         return _require_finite_norm(reduced)
 
     def add(self, name: bytes, vector: Any) -> bool:

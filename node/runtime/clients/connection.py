@@ -31,7 +31,7 @@ class ProtocolHandler(Protocol):
         """Process the input left over by the core, and return `reply` plus any new output."""
 
     def run_backlog(self, session: Session) -> bytes:
-        """Continue after `session.wake()` and return the bytes to send, if any."""
+        """Continue after `session.notify_runtime()` and return the bytes to send, if any."""
 
     def disconnect_client(self, session: Session) -> None:
         """Release all resources of the client."""
@@ -91,7 +91,7 @@ class Connection:
         self.update_polled_events()
 
     def update_polled_events(self) -> None:
-        """Derive `events` and `is_direct` from the state and the pending input and output."""
+        """Derive `polled_events` and `is_direct` from the state and pending input and output."""
         session, old_events = self.session, self.polled_events
         events: int | None = None
         # The poller would report a broken socket in every pass.

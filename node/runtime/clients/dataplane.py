@@ -458,11 +458,11 @@ class DataPlane(DataPlaneBase):
             if session.transport is None or (reply is None and session.state >= DRAINING):
                 continue  # The client has disconnected, or will after its last reply.
             self._client_eviction.record_buffer_growth(len(rest), session)
-            handler = session.transport.service
+            handler = session.transport.protocol_handler
             if reply is None:
-                self._buffer_reply(session, handler.receive(session, rest))
+                self._buffer_reply(session, handler.process_input(session, rest))
             else:
-                self._buffer_reply(session, handler.resume(session, reply, rest))
+                self._buffer_reply(session, handler.process_remaining_input(session, reply, rest))
 
     def _serve_ready(self, events: list[tuple[int, int]]) -> None:
         """Handle poller events in Python: read, execute, and buffer the replies."""
@@ -531,13 +531,13 @@ class DataPlane(DataPlaneBase):
                     continue
                 if (
                     session.held_reply_bytes > HELD_REPLY_MAX_BYTES
-                    and connection.events != READABLE
+                    and connection.polled_events != READABLE
                 ):
                     # Push messages must wait behind the held replies, to preserve their order.
                     continue
-                if reply := connection.service.proceed(session):
+                if reply := connection.protocol_handler.run_backlog(session):
                     self._buffer_reply(session, reply)
-                    connection.update()
+                    connection.update_polled_events()
                 else:
                     self._close_or_update_events(connection)
             self._send_replies()
@@ -548,7 +548,7 @@ class DataPlane(DataPlaneBase):
     def _buffer_reply(self, session: Session, reply: bytes) -> None:
         """Buffer a reply until the end of the pass."""
         if session.wait is not None and session.transport is not None:
-            session.transport.update()
+            session.transport.update_polled_events()
         if reply:
             self._buffered_replies.append((session, reply))
         elif session.state == DRAINING and session.transport is not None:
@@ -588,10 +588,10 @@ class DataPlane(DataPlaneBase):
             connection = session.transport
             if connection is None or session.state == CLOSED:
                 continue
-            if connection.events is None:
+            if connection.polled_events is None:
                 self._on_socket_failure(connection)
                 continue
-            if connection.unsent:
+            if connection.unsent_chunks:
                 self._queue_output(connection, reply)
                 continue
             try:
@@ -608,7 +608,7 @@ class DataPlane(DataPlaneBase):
                 self._queue_output(connection, memoryview(reply)[sent:])
             elif (
                 session.state
-                or connection.events != READABLE
+                or connection.polled_events != READABLE
                 or sent > session.reply_bytes_per_turn_max
             ):
                 unsettled.append(connection)

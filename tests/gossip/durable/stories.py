@@ -35,7 +35,7 @@ from clustrio.tools.laboratory.sim.durable.swarm import Options, options_from_se
 from clustrio.tools.laboratory.sim.durable.world import World as Simulated
 
 FAULT_FREE_OPTIONS: dict[str, object] = {
-    "sizes": (3,),
+    "shard_sizes": (3,),
     "has_witness": False,
     "spares": 0,
     "latency_ms": 1,
@@ -44,11 +44,11 @@ FAULT_FREE_OPTIONS: dict[str, object] = {
     "clock_skew_ppm": 0,
     "syncs_always": False,
     "read_leases": True,
-    "table_size": 1_000,
-    "chunk": 100,
-    "copy_share": 0.0,
-    "backlog": 0,
-    "copy_ms": 0,
+    "last_writes_table_size": 1_000,
+    "entries_per_message": 100,
+    "full_sync_probability": 0.0,
+    "backlog_entries": 0,
+    "full_sync_ms": 0,
     "client_count": 0,
 }
 
@@ -124,7 +124,7 @@ class Story:
 
     def on_shards(self, names: list[str], options: dict[str, str]) -> str:
         drawn = options_from_seed(
-            0, {**FAULT_FREE_OPTIONS, "sizes": tuple(int(name) for name in names)}
+            0, {**FAULT_FREE_OPTIONS, "shard_sizes": tuple(int(name) for name in names)}
         )
         for name, text in options.items():
             field = "has_witness" if name == "witness" else name

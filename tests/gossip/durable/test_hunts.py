@@ -51,7 +51,9 @@ def test_random_durable_simulations_violate_no_guarantees(first: int) -> None:
 @pytest.mark.slow
 def test_simulated_rolling_restart_of_durable_shard_stalls_no_requests() -> None:
     outcome = Run(
-        options_from_seed(0, {**ROLLING_RESTART_OPTIONS, "copy_ms": 300, "copy_share": 1.0})
+        options_from_seed(
+            0, {**ROLLING_RESTART_OPTIONS, "full_sync_ms": 300, "full_sync_probability": 1.0}
+        )
     ).run()
     assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"
 

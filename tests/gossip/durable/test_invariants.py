@@ -25,13 +25,13 @@ def primary() -> Member:
 @pytest.mark.parametrize(
     ("damage", "rule"),
     [
-        (lambda state: setattr(state, "written", 101), "written offset is past the end"),
+        (lambda state: setattr(state, "written_offset", 101), "written offset is past the end"),
         (lambda state: setattr(state, "role", Role.FOLLOWER), "does not match the role"),
         (
-            lambda state: setattr(state.primary_state, "committed", 101),
+            lambda state: setattr(state.primary_state, "commit_offset", 101),
             "commit offset is past the end",
         ),
-        (lambda state: setattr(state.primary_state, "committed", 49), "has decreased"),
+        (lambda state: setattr(state.primary_state, "commit_offset", 49), "has decreased"),
     ],
 )
 def test_broken_durable_invariant_raises_in_this_and_next_step(

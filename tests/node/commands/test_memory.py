@@ -102,7 +102,7 @@ def test_mem_fragmentation_ratio_of_idle_node_accounts_for_startup_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     node = MemoryNode()
-    monkeypatch.setattr(node.machine.process, "startup_bytes", 20_000_000)
+    monkeypatch.setattr(node.machine.process, "startup_memory_bytes", 20_000_000)
     monkeypatch.setattr(node.machine.process, "resident_bytes", lambda: 22_000_000)
     lines = info(node, "memory")
     assert lines["mem_fragmentation_ratio"] == "1.10"

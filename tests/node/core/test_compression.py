@@ -49,7 +49,7 @@ def _free_dictionaries() -> Iterator[None]:
 def new_store(module: Any, seed: int = 0x9E3779B97F4A7C15) -> Any:
     store = module.Store(module.ClockBase(1000), module.EffectsBase(), module.MemoryBudget(), seed)
     store.codec = module.Codec(perf_counter_ns)
-    assert store.codec.adopt(sample_dictionary())
+    assert store.codec.set_dictionary(sample_dictionary())
     return store
 
 
@@ -79,12 +79,14 @@ def test_compressed_string_saves_memory_and_reads_back_unchanged(
     store.set(b"k", value)
     store.set_expiry(b"k", 5000)
     assert store.saved_bytes(b"k") >= size // 8
-    assert store.codec.usage() == (1, 1, store.saved_bytes(b"k"))
-    assert store.get(b"k") == store.lookup_no_touch(b"k") == store.stored(b"k") == value
+    assert store.codec.usage_stats() == (1, 1, store.saved_bytes(b"k"))
+    assert (
+        store.get(b"k") == store.lookup_no_touch(b"k") == store.get_even_if_expired(b"k") == value
+    )
     assert [*store.items_of_slot(key_slot(b"k"))] == [(b"k", value, 5000)]
     assert store.entry_bytes(b"k") < size * 7 // 8 + 64
     assert store.remove_many([b"k"]) == []
-    assert (store.codec.usage(), store.used_bytes) == ((1, 0, 0), 0)
+    assert (store.codec.usage_stats(), store.used_bytes) == ((1, 0, 0), 0)
 
 
 @pytest.mark.parametrize("value", [b"", b"a" * 63, b"a" * 65_001, Random(1).randbytes(500)])
@@ -104,7 +106,7 @@ def test_nothing_is_compressed_while_memory_is_plentiful(core_module: Any) -> No
     values = fill_with_samples(store, 50)
     fill_with_samples(store, 50)
     assert store.codec.compressions == 0
-    assert store.codec.raw_bytes == sum(map(len, values.values()))
+    assert store.codec.uncompressed_written_bytes == sum(map(len, values.values()))
 
 
 @pytest.mark.parametrize("tag", [b"", b"{one slot}"])
@@ -118,9 +120,9 @@ def test_compression_round_changes_only_memory_usage(core_module: Any, tag: byte
     store.mark_saved(tag + b"0")
     before = store.used_bytes
     assert run_compression_round(store) > 5
-    assert store.codec.usage()[1] == store.codec.compressions == 200
+    assert store.codec.usage_stats()[1] == store.codec.compressions == 200
     assert store.budget.used_bytes == store.used_bytes < before * 0.7
-    assert {key: store.stored(key) for key in values} == values
+    assert {key: store.get_even_if_expired(key) for key in values} == values
     assert {store.idle_s(key) for key in values} == {7}
     assert [key for key in values if not store.is_unsaved(key)] == [tag + b"0"]
     assert (store.hits, store.effects.dirty) == (0, 0)
@@ -145,7 +147,7 @@ def test_frequently_overwritten_key_is_stored_uncompressed(core_module: Any) -> 
     for number in range(1000):
         store.set(b"k", sample_text(number))
     assert store.codec.compressions < 200
-    assert store.codec.raw_bytes == len(store.get(b"k"))
+    assert store.codec.uncompressed_written_bytes == len(store.get(b"k"))
 
 
 @pytest.mark.parametrize("reason", ["no memory", "no-touch"])
@@ -170,11 +172,11 @@ def test_compression_on_write_backs_off_after_incompressible_values(core_module:
     run_compression_round(store)
     assert store.codec.compressions == 1000
     fill_with_samples(store, 100)
-    assert store.codec.adopt(sample_dictionary(1))
+    assert store.codec.set_dictionary(sample_dictionary(1))
     for number in range(1000):
-        store.remove(b"random %d" % number)
+        store.remove_even_if_expired(b"random %d" % number)
     run_compression_round(store, retries=True)
-    assert store.codec.usage()[:2] == (1, 100)
+    assert store.codec.usage_stats()[:2] == (1, 100)
 
 
 def test_compression_round_compresses_values_skipped_during_backoff(core_module: Any) -> None:
@@ -182,25 +184,25 @@ def test_compression_round_compresses_values_skipped_during_backoff(core_module:
     for number in range(100):
         store.set(b"random %d" % number, rng.randbytes(50_000))
     values = fill_with_samples(store, 100)
-    assert store.codec.usage()[1] < 50
-    assert store.codec.raw_bytes > 50 * len(values[b"0"])
+    assert store.codec.usage_stats()[1] < 50
+    assert store.codec.uncompressed_written_bytes > 50 * len(values[b"0"])
     run_compression_round(store)
-    assert store.codec.usage()[1] == 100
+    assert store.codec.usage_stats()[1] == 100
 
 
 def test_compression_dictionary_is_freed_with_its_last_value(core_module: Any) -> None:
     store = new_store(core_module)
     values = fill_with_samples(store, 30)
-    assert store.codec.adopt(sample_dictionary(1))
-    assert store.codec.usage()[:2] == (2, 30)
+    assert store.codec.set_dictionary(sample_dictionary(1))
+    assert store.codec.usage_stats()[:2] == (2, 30)
     run_compression_round(store)
-    assert store.codec.usage()[:2] == (1, 30)
-    assert store.codec.adopt(None)
+    assert store.codec.usage_stats()[:2] == (1, 30)
+    assert store.codec.set_dictionary(None)
     assert {key: store.get(key) for key in values} == values
     removed = store.take_slots()
-    assert store.codec.usage()[:2] == (1, 30)
+    assert store.codec.usage_stats()[:2] == (1, 30)
     assert removed.free(1000) == []
-    assert store.codec.usage() == (0, 0, 0)
+    assert store.codec.usage_stats() == (0, 0, 0)
 
 
 @pytest.mark.parametrize("how", ["exchange", "adopt the table", "adopt the keys"])
@@ -209,7 +211,7 @@ def test_moved_compressed_values_outlive_source_store_and_codec(core_module: Any
     values = fill_with_samples(source, 30, b"{t}")
     target.codec = None
     if how == "exchange":
-        target.exchange(source)
+        target.swap_keys_with(source)
     else:
         if how == "adopt the keys":
             target.set(b"hashed with another secret", b"")
@@ -236,15 +238,15 @@ def test_sample_values_returns_compression_candidates_uncompressed(core_module: 
 @needs_compiled
 def test_compression_dictionary_count_is_limited_and_ids_are_reused() -> None:
     store, count = new_store(core), 0
-    while store.codec.adopt(sample_dictionary()):
+    while store.codec.set_dictionary(sample_dictionary()):
         store.set(b"%d" % count, sample_text(count))
         count += 1
-    assert store.codec.usage()[:2] == (count, count)
+    assert store.codec.usage_stats()[:2] == (count, count)
     assert all(store.get(b"%d" % number) == sample_text(number) for number in range(count))
-    store.remove(b"0")
-    assert store.codec.adopt(sample_dictionary())
+    store.remove_even_if_expired(b"0")
+    assert store.codec.set_dictionary(sample_dictionary())
     store.take_slots()
-    assert store.codec.usage() == (1, 0, 0)
+    assert store.codec.usage_stats() == (1, 0, 0)
 
 
 # --- commands -------------------------------------------------------------------------------------
@@ -271,7 +273,7 @@ def compressing_node() -> tuple[MemoryNode, Any]:
 
 def store_compressed(node: MemoryNode, database: Any, kind: str) -> None:
     node.send(*_SETUP_REQUESTS_BY_TYPE[kind])
-    database.pack(b"k")
+    database.pack_value_inline(b"k")
     run_compression_round(database)
     assert database.saved_bytes(b"k") > 0
 
@@ -285,7 +287,7 @@ def test_compression_is_transparent_to_clients(kind: str) -> None:
     watcher = node.connect_resp3()
     watcher.send(["CLIENT", "TRACKING", "ON", "BCAST"], ["WATCH", "k"])
     node.advance(5000)
-    assert database.codec.adopt(sample_dictionary(1))
+    assert database.codec.set_dictionary(sample_dictionary(1))
     run_compression_round(database)
     assert node.call("OBJECT", "IDLETIME", "k") == 5
     assert watcher.take_pushed() == []

@@ -33,8 +33,8 @@ def _assert_slot_contains(store: Any, expected: set[bytes]) -> None:
     ordered = store.keys_of_slot(_SLOT)
     assert sorted(ordered) == sorted(expected)
     assert ordered == [key for key, _, _ in store.items_of_slot(_SLOT)]
-    assert store.key_count() == store.keys_in_slot(_SLOT) == len(expected)
-    assert all(store.stored(key) == key for key in expected)
+    assert store.key_count() == store.count_keys_in_slot(_SLOT) == len(expected)
+    assert all(store.get_even_if_expired(key) == key for key in expected)
     assert not expected or {store.random_key() for _ in range(200)} <= expected
 
 
@@ -178,7 +178,9 @@ def test_eviction_finds_keys_in_all_parts_of_split_slot(policy: str) -> None:
 def test_snapshot_is_point_in_time_while_slot_tables_split_and_merge(seed: int) -> None:
     rng, store = Random(seed), _store_with_keys(_same_slot_keys(0, _KEY_COUNT // 2), seed)
     saved: list[tuple[bytes, bytes]] = []
-    store.saver = SimpleNamespace(texts=None, on_item=lambda item, _: saved.append(item[:2]))
+    store.saver = SimpleNamespace(
+        long_string_encoder=None, on_item=lambda item, _: saved.append(item[:2])
+    )
     store.begin_saving()
     position, added = 0, _KEY_COUNT
     while True:

@@ -113,9 +113,9 @@ def test_defrag_does_not_disturb_stream_being_iterated() -> None:
     stream = database.get_even_if_expired(b"stream")
     assert stream is not None
     stream.seek(0, 1 << 100)
-    assert stream.step()
+    assert stream.next_entry()
     database.defrag_some(1 << 40, True)
-    assert [stream.step(), stream.step(), stream.step()] == [True, True, False]
+    assert [stream.next_entry(), stream.next_entry(), stream.next_entry()] == [True, True, False]
 
 
 def test_defrag_preserves_eviction_candidates() -> None:

@@ -32,7 +32,7 @@ def test_lzf_output_is_identical_in_both_cores_and_round_trips(seed: int) -> Non
             # This is the size of the compiled core's buffer.
             assert len(packed) <= size + size // 32 + 1
             for core in (compiled, plain):
-                assert core.lzf_expand(packed, size, b"") == (text, len(packed))
+                assert core.lzf_decompress(packed, size, b"") == (text, len(packed))
     assert compiled.lzf_compress(b"") == plain.lzf_compress(b"") == b""
 
 
@@ -49,7 +49,7 @@ def test_lzf_expand_treats_corrupt_input_identically_in_both_cores(
         data = bytes(packed[: rng.choice((None, None, -1, rng.randrange(len(packed) + 1)))])
         window = rng.randbytes(rng.choice((0, 1, 300, 8192)))
         for capacity in (0, 1, size - 1, size, size + 1, 1 << 32):
-            result = compiled.lzf_expand(data, capacity, window)
+            result = compiled.lzf_decompress(data, capacity, window)
             assert result == plain.lzf_decompress(data, capacity, window), (data, capacity, window)
             accepted += result[1] == len(data)
     assert accepted

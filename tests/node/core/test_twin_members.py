@@ -72,7 +72,7 @@ def _relocated_collection() -> Any:
     caller must not hold a reference to it.
     """
     _STORE.defrag_some(300, True)
-    return _STORE.stored(b"key")
+    return _STORE.get_even_if_expired(b"key")
 
 
 def _assert_scan_across_cores_is_complete(
@@ -112,18 +112,18 @@ def test_compiled_hash_matches_pure_hash_on_random_operations(round_number: int,
         if random.random() < ttl_probability:
             if field in pure_value:
                 at_ms = now_ms + random.randrange(1000)
-                compiled_value.expire_at(field, at_ms)
+                compiled_value.expire_field_at(field, at_ms)
                 pure_value.expire_field_at(field, at_ms)
             elif random.random() < 0.05:
                 now_ms += random.randrange(50)
-                assert sorted(compiled_value.take_dead(now_ms)) == sorted(
+                assert sorted(compiled_value.pop_expired_fields(now_ms)) == sorted(
                     pure_value.pop_expired_fields(now_ms)
                 )
             assert compiled_value.maybe_next_expiry_ms() == pure_value.maybe_next_expiry_ms()
         elif random.random() < growth:
             assert compiled_value.put(field, text) == pure_value.put(field, text)
         else:
-            assert compiled_value.take(field) == pure_value.pop_field(field)
+            assert compiled_value.pop_field(field) == pure_value.pop_field(field)
         assert (len(compiled_value), compiled_value.encoding) == (
             len(pure_value),
             pure_value.encoding,
@@ -132,7 +132,7 @@ def test_compiled_hash_matches_pure_hash_on_random_operations(round_number: int,
         assert compiled_value.maybe_expiry_ms(field) == pure_value.maybe_expiry_ms(field)
     assert dict(compiled_value.items()) == pure_value
     if compiled_value.is_compact and len(compiled_value) <= 128:
-        assert compiled_value.texts() == pure_value.flat_fields_and_values()
+        assert compiled_value.flat_fields_and_values() == pure_value.flat_fields_and_values()
     copy = compiled_value.copy()
     assert sorted(copy.items()) == sorted(compiled_value.items())
     assert copy.maybe_next_expiry_ms() == pure_value.maybe_next_expiry_ms()

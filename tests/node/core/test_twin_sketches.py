@@ -26,7 +26,7 @@ def test_bloom_bit_array_operations_match_in_both_cores(seed: int) -> None:
         bit_arrays = bytearray(125), bytearray(125)
         for _ in range(100):
             item, count = rng.randbytes(rng.randrange(20)), rng.randrange(9)
-            for name in ("has_bits", "add_bits"):
+            for name in ("bloom_contains", "bloom_add"):
                 ours = getattr(plain, name)(bit_arrays[0], size, count, item)
                 assert ours == getattr(compiled, name)(bit_arrays[1], size, count, item)
         assert bit_arrays[0] == bit_arrays[1]
@@ -36,4 +36,4 @@ def test_bloom_bit_array_operations_match_in_both_cores(seed: int) -> None:
 def test_add_bits_rejects_size_that_does_not_fit_bit_array(core: Any) -> None:
     for size in (0, 9, 1 << 63):
         with pytest.raises(ValueError, match="too short"):
-            core.add_bits(bytearray(1), size, 1, b"item")
+            core.bloom_add(bytearray(1), size, 1, b"item")

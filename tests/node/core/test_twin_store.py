@@ -18,10 +18,11 @@ compiled: Any = pytest.importorskip(
 
 _KEY_PREFIXES = (b"k", b"{t}", b"a{t}b", b"{}", b"{", b"long" * 70)
 _STORE_METHODS = """
-    stored lookup_no_touch for_write get string string_for_write typed typed_for_write set set
-    set set put put delete remove changed expiry set_expiry set_expiry set_expiry persist
-    key_count holds keys_in_slot idle_s frequency set_access_stats take_slots measure remeasure
-    set_access_metric
+    get_even_if_expired lookup_no_touch get_for_write get get_string string_for_write get_typed
+    typed_for_write set set set set set_keeping_ttl set_keeping_ttl delete remove_even_if_expired
+    record_change expiry set_expiry set_expiry set_expiry persist key_count contains_even_if_expired
+    count_keys_in_slot idle_s frequency set_access_stats take_slots set_collection_accounting
+    update_collection_size set_access_metric
 """
 _STRING_VALUES = (b"", b"1", b"12345678", b"x" * 40, b"y" * 300, b"z" * 20_000, b"w" * 70_000)
 
@@ -36,7 +37,7 @@ class _CallbackRecorder:
     def _on_expired(self, key: bytes) -> None:
         self.callbacks.append(("expired", key))
         if not self.is_replica:  # type: ignore[attr-defined]
-            self.remove(key)  # type: ignore[attr-defined]
+            self.remove_even_if_expired(key)  # type: ignore[attr-defined]
 
     def _on_event(self, key: bytes, kind: str, event: bytes) -> None:
         self.callbacks.append((kind, event, key))
@@ -75,23 +76,23 @@ def random_call(rng: random.Random) -> tuple[str, tuple[object, ...]]:
     key = random_key(rng)
     arguments: tuple[object, ...] = (key,)
     match name:
-        case "set" | "put":
+        case "set" | "set_keeping_ttl":
             arguments = (key, random_value(rng))
-        case "typed" | "typed_for_write":
+        case "get_typed" | "typed_for_write":
             arguments = (key, list)
-        case "changed":
+        case "record_change":
             arguments = (key, "$", b"set", rng.randrange(3))
         case "set_expiry":
             arguments = (key, rng.choice([-5, 0, 900, 1000, 1100, 5000, 1 << 62]))
         case "key_count":
             arguments = ()
-        case "keys_in_slot":
+        case "count_keys_in_slot":
             arguments = (key_slot(key),)
         case "set_access_stats":
             arguments = (key, rng.randrange(50), rng.randrange(300))
         case "take_slots":
             arguments = ([key_slot(key)],) if rng.random() < 0.9 else ()
-        case "measure":
+        case "set_collection_accounting":
             arguments = (rng.random() < 0.5,)
         case "set_access_metric":
             # The LFU counter grows probabilistically, so it can't be compared.
@@ -141,7 +142,7 @@ def test_compiled_store_matches_pure_store_on_random_calls(
         assert results[0] == results[1], (name, arguments)
         assert stores[0].callbacks == stores[1].callbacks, (name, arguments)
         stores[1].defrag_some(1 << 40, True)
-        if name in ("get", "string"):
+        if name in ("get", "get_string"):
             compressing.compress_some(0, 1 << 40, False)
         if rng.random() < 0.05:
             for store in stores:

@@ -117,9 +117,9 @@ def _idle_pending_ids(group: Any) -> list[StreamId]:
 
 def _pending_entries(group: Any, consumer: Any) -> list[Any]:
     found = []
-    group.seek(0, LARGEST_ID, consumer)
-    while group.step():
-        owner = group.owner.name
+    group.seek_pending(0, LARGEST_ID, consumer)
+    while group.next_pending():
+        owner = group.current_entry_owner.name
         found.append((group.current_pending_id, owner, group.delivered_at_ms, group.delivery_count))
     return found
 
@@ -160,7 +160,7 @@ def test_compiled_stream_matches_pure_stream_on_random_operations(
             for each in streams.both:
                 each.seek(low, high, True)
             for _ in range(5):
-                if streams.call("step"):
+                if streams.call("next_entry"):
                     assert streams.both[0].current_entry_id == streams.both[1].current_entry_id
             streams.call("has_entry", low)
         elif action < 82:

@@ -108,12 +108,12 @@ def test_compare_rows_computes_dot_products_and_hamming_distances(
         products = [sum(map(mul, array("b", each), array("b", row))) for each in rows]
         bits = [(int.from_bytes(each) ^ int.from_bytes(row)).bit_count() for each in rows]
         for are_bits, expected in ((False, products), (True, bits)):
-            found = core.compare_rows_with(b"".join(rows), row, are_bits=are_bits)
+            found = core.dot_products_with_rows(b"".join(rows), row, are_bits=are_bits)
             assert found == array("f", expected).tobytes()
-    assert core.compare_rows_with(b"", rows[0], are_bits=False) == b""
+    assert core.dot_products_with_rows(b"", rows[0], are_bits=False) == b""
     for data, row, are_bits in ((b"abc", b"ab", False), (b"a", b"", False), (b"a", b"a", True)):
         with pytest.raises(ValueError, match=r"length|size"):
-            core.compare_rows_with(data, row, are_bits=are_bits)
+            core.dot_products_with_rows(data, row, are_bits=are_bits)
 
 
 def test_vector_search_stays_correct_during_concurrent_changes(core: Any) -> None:

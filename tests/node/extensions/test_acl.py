@@ -103,7 +103,7 @@ def assert_no_forbidden_reads() -> Iterator[None]:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Index, "finish_indexing", note_index)
-        for name in ("find", "newest"):
+        for name in ("query_samples", "latest_sample"):
             patch.setattr(multi_series, name, partial(note_series, name))
         yield
     assert all(name.startswith(b"eve:") for name in read)

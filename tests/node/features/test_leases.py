@@ -219,14 +219,14 @@ def bug_ignore_existing_lease(
 @pytest.mark.parametrize(
     ("method", "bug"),
     [
-        ("_on_missed_delete", bug_do_nothing),
+        ("_on_delete_of_missing_key", bug_do_nothing),
         ("on_effects", bug_do_nothing),
         ("on_stop", bug_do_nothing),
-        ("on_slots_left", bug_do_nothing),
+        ("on_slots_lost", bug_do_nothing),
         ("on_demoted", bug_do_nothing),
         ("on_tick", bug_do_nothing),
-        ("give_back", bug_accept_any_token),
-        ("take", bug_ignore_existing_lease),
+        ("release", bug_accept_any_token),
+        ("acquire", bug_ignore_existing_lease),
     ],
 )
 def test_lease_simulation_detects_injected_bugs(

@@ -230,10 +230,10 @@ def make_conversation(
     fields: dict[str, object] = {
         "host": "h",
         "port": 1,
-        "database": 3,
+        "target_db_index": 3,
         "timeout_ms": 100,
         "keys": [b"a", b"b"],
-        "source": node.machine.keyspace.database(0),
+        "source_db": node.machine.keyspace.database(0),
     }
     transfer = KeyTransfer(**(fields | options))  # type: ignore[arg-type]
     return MigrateExchange(transfer, selected, use_asking=False)
@@ -241,7 +241,9 @@ def make_conversation(
 
 def test_migrate_sends_auth_and_select_before_restore() -> None:
     node = MigrateSourceNode()
-    sent = b"".join(make_conversation(node, login=(b"user", b"word")).next_chunks(compress=True))
+    sent = b"".join(
+        make_conversation(node, auth_args=(b"user", b"word")).next_chunks(compress=True)
+    )
     assert sent.startswith(encode_command([b"AUTH", b"user", b"word"]))
     assert encode_command([b"SELECT", b"3"]) in sent
     again = b"".join(make_conversation(node, 3).next_chunks(compress=True))
@@ -249,7 +251,7 @@ def test_migrate_sends_auth_and_select_before_restore() -> None:
 
 
 def test_migrate_auth_error_fails_every_key() -> None:
-    conversation = make_conversation(MigrateSourceNode(), login=(b"word",))
+    conversation = make_conversation(MigrateSourceNode(), auth_args=(b"word",))
     list(conversation.next_chunks(compress=True))
     assert conversation.outstanding_replies == 4
     for line in (b"-WRONGPASS no", b"+OK", b"+OK", b"+OK"):

@@ -191,7 +191,7 @@ def test_script_write_to_undeclared_key_during_snapshot_records_latency(
     node.call("RPUSH", "large", *_ELEMENTS)
     before = data_digest(node.machine.keyspace)
     snapshot = start_snapshot(node)
-    monkeypatch.setattr(node.machine.parts[NodeContext], "timer", count(step=1_000_000).__next__)
+    monkeypatch.setattr(node.machine.parts[NodeContext], "timer_ns", count(step=1_000_000).__next__)
     assert node.call("EVAL", "return redis.call('LPOP', 'large')", 0) == _ELEMENTS[0]
     assert node.call("LATENCY", "HISTORY", "snapshot-value")
     assert finish_and_digest(snapshot) == before

@@ -66,12 +66,12 @@ def cluster() -> Iterator[LocalCluster]:
 @pytest.mark.parametrize(
     ("place", "name", "words"),
     [
-        (forwarding.Forwarder, "_following", ("BITCOUNT", "{a}", 0, 1)),
-        (forwarding.Forwarder, "_deliver", ("DBSIZE",)),
+        (forwarding.Forwarder, "_next_remote_requests", ("BITCOUNT", "{a}", 0, 1)),
+        (forwarding.Forwarder, "_send_until_answered", ("DBSIZE",)),
         (forwarding, "resume_client", ("MGET", "a", "b")),
-        (Relay, "_send", FORWARDED_COMMAND),
-        (Relay, "_note", FORWARDED_COMMAND),
-        (ExtensionJobRunner, "_call", ("TS.QUERYINDEX", "a=b")),
+        (Relay, "_send_batch_to_node", FORWARDED_COMMAND),
+        (Relay, "_record_replies", FORWARDED_COMMAND),
+        (ExtensionJobRunner, "_call_node", ("TS.QUERYINDEX", "a=b")),
     ],
 )
 def test_bug_in_forwarding_closes_only_affected_connection(
@@ -117,7 +117,7 @@ def test_uncontained_bugs_crash_node_with_logged_error(
 
             def serve_with_bug(plane: DataPlane, events: list[tuple[int, int]]) -> None:
                 with pytest.MonkeyPatch.context() as patch:
-                    patch.setattr(plane, "_complete", raise_injected_error)
+                    patch.setattr(plane, "_finish_pass_in_python", raise_injected_error)
                     serve(plane, events)
 
             monkeypatch.setattr(DataPlane, "run_one_pass", serve_with_bug)
@@ -186,7 +186,7 @@ def test_bug_on_http_or_tls_port_closes_only_that_connection(
     ("place", "name", "line"),
     [
         (forwarding, "resume_client", b"GET a\r\n"),
-        (ChannelListener, "_take", b"SUBSCRIBE news\r\n"),
+        (ChannelListener, "_handle_push", b"SUBSCRIBE news\r\n"),
     ],
 )
 def test_bug_in_proxy_closes_only_that_connection(

@@ -19,7 +19,7 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """Return an extension file that prints a line each time it runs. Its effects on this process
     are undone afterward.
     """
-    for name in ("guard", "is_monitored"):
+    for name in ("watchdog", "is_run_time_monitored"):
         monkeypatch.setattr(
             THREAD_STATE.running_command, name, getattr(THREAD_STATE.running_command, name)
         )

@@ -26,7 +26,7 @@ async def server_with_stalled_full_sync(tmp_path: Path) -> AsyncIterator[Server]
             database.set(b"%d" % number, b"x" * (1 << 20))
         await replica.send_all(PSYNC)
         peers, state = server.machine.replication.replicas, server.machine.persistence
-        await wait_until(lambda: bool(peers) and peers[0].session.transport.rest_bytes > 1 << 20)
+        await wait_until(lambda: bool(peers) and peers[0].session.transport.unsent_bytes > 1 << 20)
         assert state.is_saving
         yield server
         # The sync must end even though the replica reads nothing.

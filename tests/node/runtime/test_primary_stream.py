@@ -287,7 +287,7 @@ def test_compression_delays_durable_replica_only_by_fraction_of_timeout(
     replica.node.call("CONFIG", "SET", "maxmemory", 1000, "cluster-node-timeout", 800)
     assert applier.compression_pause_ms(size_bytes) == 0
     monkeypatch.setattr(Compression, "is_behind", True)
-    monkeypatch.setattr(type(replica.machine.replication), "is_member", is_member)
+    monkeypatch.setattr(type(replica.machine.replication), "is_durable_member", is_member)
     assert sum(applier.compression_pause_ms(size_bytes) for _ in range(20)) == expected_ms
     # After a short read, the member has caught up.
     applier.compression_pause_ms(100)

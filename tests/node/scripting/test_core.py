@@ -29,7 +29,7 @@ def test_simple_scripts_and_transactions_run_in_core_without_python(
 
     for name in (b"MULTI", b"SET", b"GET"):
         node.machine.gate.commands_by_original_name[name].function = fail
-    monkeypatch.setattr(node.machine.gate, "run", fail)
+    monkeypatch.setattr(node.machine.gate, "check_and_run", fail)
     monkeypatch.setattr(node.machine.parts[ScriptCache].interpreter, "run_chunk", fail)
     assert node.call("SET", "k", "v") == "OK"
     assert node.call("EVAL", _GET_SCRIPT, 1, "k") == b"v"

@@ -32,11 +32,11 @@ def start_duplicate_load(self: SourceLoads, source: Source, key: bytes) -> None:
 @pytest.mark.parametrize(
     ("kind", "method", "bug"),
     [
-        (Leases, "_on_missed_delete", do_nothing),
+        (Leases, "_on_delete_of_missing_key", do_nothing),
         (Leases, "on_effects", do_nothing),
-        (Leases, "on_slots_left", do_nothing),
-        (ReadThrough, "_on_end", do_nothing),
-        (SourceLoads, "want", start_duplicate_load),
+        (Leases, "on_slots_lost", do_nothing),
+        (ReadThrough, "_on_lease_end", do_nothing),
+        (SourceLoads, "schedule_load", start_duplicate_load),
     ],
 )
 def test_read_through_simulation_detects_injected_bugs(

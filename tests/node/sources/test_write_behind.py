@@ -329,7 +329,8 @@ def drop_change(*_: object) -> None:
 
 
 @pytest.mark.parametrize(
-    ("method", "bug"), [("saved", mark_saved_without_comparing), ("_note", drop_change)]
+    ("method", "bug"),
+    [("mark_saved", mark_saved_without_comparing), ("_enqueue_change", drop_change)],
 )
 def test_write_behind_simulation_detects_injected_bugs(
     monkeypatch: pytest.MonkeyPatch, method: str, bug: object

@@ -103,8 +103,8 @@ def test_builtin_json_module_starts_no_real_thread_in_simulation(
 def test_simulator_preload_does_not_import_fork_unsafe_setproctitle() -> None:
     program = f"""if True:
         import sys
-        from {preload_server.__module__} import preload
-        preload()
+        from {preload_server.__module__} import preload_server
+        preload_server()
         assert "setproctitle" not in sys.modules
     """
     subprocess.run([sys.executable, "-c", program], check=True)

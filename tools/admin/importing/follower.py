@@ -79,7 +79,7 @@ _RECONNECT_MAX_S: Final = 1.0
 
 
 class Follower:
-    """Call `inspect()`, `claim_target()` and `run()`, in that order."""
+    """Call `check_preconditions()`, `claim_target()` and `run()`, in that order."""
 
     def __init__(
         self,

@@ -133,7 +133,7 @@ def _check_no_false_failover(options: argparse.Namespace) -> int:
     seconds, stopped_s = options.seconds, NODE_TIMEOUT_S - 1
     busy = [
         [sys.executable, "-c", _BUSY_LOOP_SCRIPT.format(seconds + 4 * NODE_TIMEOUT_S)]
-    ] * options.conflicting_keys
+    ] * options.busy
     with (
         _create_cluster(None) as cluster,
         _background_processes([*_load_generator_commands(cluster), *busy]),

@@ -221,7 +221,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _compare_servers(options: argparse.Namespace) -> int:
-    measured = trial_configs(options.timeout_scopes, stop_timeout_ms=options.stop_timeout)
+    measured = trial_configs(options.timeouts, stop_timeout_ms=options.stop_timeout)
     run_trials(measured, options.repeats, time.monotonic() + 60 * options.minutes)
     if options.json:
         print(as_json(measured))

@@ -15,7 +15,7 @@ _API_PAGE_SPECS: Final = {
         "clustrio.tools.cache.",
         (
             "tools.cache.function.Cached",
-            "tools.cache.policy.Tuning",
+            "tools.cache.policy.AdvancedCacheOptions",
             "tools.cache.leaderboards.Counter",
             "tools.cache.leaderboards.Leaderboard",
             "tools.cache.rate_limits.RateLimit",

@@ -17,7 +17,7 @@ from .plan import BadPlanError, FaultPlan, Plan, Promises, WorkloadPlan, parse_p
 from .random_faults import plan_from_seed
 from .report import json_report, text_report
 from .run import run_on_addresses, run_plan
-from .verdict import Verdict, evaluate_history
+from .verdict import Verdict, judge
 
 __all__ = [
     "BadPlanError",
@@ -28,10 +28,10 @@ __all__ = [
     "Verdict",
     "WorkloadPlan",
     "builtin_plans",
-    "evaluate_history",
     "history_to_json_lines",
     "html_report",
     "json_report",
+    "judge",
     "load_plan",
     "parse_history_untrusted",
     "parse_plan_untrusted",

@@ -51,7 +51,7 @@ from .plan import (
 from .random_faults import plan_from_seed
 from .report import json_report, text_report
 from .run import run_on_addresses, run_plan
-from .verdict import evaluate_history
+from .verdict import judge
 
 EXIT_USAGE: Final = 2
 DEFAULT_ROUNDS: Final = 3
@@ -286,7 +286,7 @@ def _run_plan_command(options: argparse.Namespace) -> int:
     code = _report_results(history, options)
     if options.companion is None:
         return code
-    result = options.companion.result
+    result = options.companion.exit_description
     if not options.companion.has_passed:
         result = f"the run failed: {result}"
     elif code:
@@ -308,7 +308,7 @@ def _report_results(history: History, options: argparse.Namespace) -> int:
         options.record.write_text(
             "\n".join(history_to_json_lines(history)) + "\n", encoding="utf-8"
         )
-    verdict = evaluate_history(history)
+    verdict = judge(history)
     if options.html is not None:
         options.html.write_text(html_report(history, verdict), encoding="utf-8")
     if options.json:

@@ -20,7 +20,7 @@ from .page import comparison_page, html_report
 from .plan import Plan, with_duration
 from .report import format_seconds_list
 from .run import LOAD_AFTER_RECOVERY_S, run_plan
-from .verdict import RunStats, Verdict, evaluate_history
+from .verdict import RunStats, Verdict, judge
 
 CLUSTRIO_SERVER_NAME: Final = "clustrio"
 #: The maximum duration of a plan with --quick.
@@ -276,7 +276,7 @@ def _run_once(
     except (LocalServerError, OSError) as failure:
         message = f"{type(failure).__name__}: {failure}".splitlines()[0]
         return RunOutcome(plan.name, server, number, None, message), None
-    verdict = evaluate_history(history)
+    verdict = judge(history)
     if directory is not None:
         _save_run(directory, stem, history, verdict)
     return RunOutcome(plan.name, server, number, verdict), history

@@ -86,7 +86,7 @@ class Verdict:
         return {"has_passed": self.has_passed, **attrs.asdict(self)}
 
 
-def evaluate_history(history: History) -> Verdict:
+def judge(history: History) -> Verdict:
     """Run all checkers."""
     windows = LossWindows(history)
     losses = check_lost_writes(history, windows)

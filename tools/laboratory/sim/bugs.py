@@ -242,7 +242,7 @@ def break_promises(replace: PatchFunction) -> None:
 
 def suspect_on_any_failure(replace: PatchFunction) -> None:
     """Treat every connection failure as a refused connection."""
-    replace(fast_failure.suggests_process_exited, lambda node, event: node.inbound is None)
+    replace(fast_failure.suggests_process_exited, lambda node, event: node.inbound_link is None)
 
 
 def suspect_despite_link(replace: PatchFunction) -> None:
@@ -301,7 +301,9 @@ def serve_before_replica_returns(replace: PatchFunction) -> None:
 def refusal_ends_promise(replace: PatchFunction) -> None:
     """Release a voter from a recent promise as soon as its connection is refused."""
     is_released = no_failover_promises.is_promise_released
-    replace(is_released, lambda turn, owner: owner.is_refusing or is_released(turn, owner))
+    replace(
+        is_released, lambda turn, owner: owner.is_refusing_connections or is_released(turn, owner)
+    )
 
 
 def old_promise_forces_full_timeout(replace: PatchFunction) -> None:

@@ -56,8 +56,9 @@ def _recording_method(name: str) -> Callable[..., Any]:
 
 
 _KEY_METHODS: Final = """
-    holds stored lookup_no_touch get for_write string string_for_write typed typed_for_write set put
-    delete remove changed expiry set_expiry persist idle_s frequency set_access_stats entry_bytes
+    contains_even_if_expired get_even_if_expired lookup_no_touch get get_for_write get_string
+    string_for_write get_typed typed_for_write set set_keeping_ttl delete remove_even_if_expired
+    record_change expiry set_expiry persist idle_s frequency set_access_stats entry_bytes
 """
 for _name in _KEY_METHODS.split():
     setattr(RecordingDatabase, _name, _recording_method(_name))

@@ -82,8 +82,8 @@ def node(seed: int, monkeypatch: pytest.MonkeyPatch) -> InterleavingNode:
     monkeypatch.setattr(pacing, "_BATCH_SIZE_MAX", 5)
     monkeypatch.setattr(pacing, "_BATCH_TARGET_DURATION_NS", 10**12)
     monkeypatch.setattr(vectors, "_INLINE_SCAN_BYTES_MAX", 0)
-    for module in (execution, vector_queries):
-        monkeypatch.setattr(module, "_SPARE", 1)
+    monkeypatch.setattr(execution, "_EXTRA_TOP_RESULTS", 1)
+    monkeypatch.setattr(vector_queries, "_EXTRA_NEIGHBOR_COUNT", 1)
     return InterleavingNode(seed)
 
 

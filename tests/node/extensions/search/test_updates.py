@@ -40,7 +40,8 @@ def _indexing_failure_count(node: MemoryNode) -> int:
 
 @pytest.mark.parametrize("failing_call", [1, 3])
 @pytest.mark.parametrize(
-    ("column", "method"), [(TextColumn, "parse"), (TextColumn, "add"), (TagColumn, "add")]
+    ("column", "method"),
+    [(TextColumn, "parse_hash_value"), (TextColumn, "add"), (TagColumn, "add")],
 )
 def test_interrupted_initial_indexing_is_completed_by_next_query(
     column: type, method: str, failing_call: int, monkeypatch: pytest.MonkeyPatch

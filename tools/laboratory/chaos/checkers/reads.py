@@ -135,7 +135,7 @@ def _check_dirty_read(
     result.dirty_count += 1
     # Reads of lost writes follow from the losses, and are judged with them.
     excuses = [lost.get((read.key, value)) for value in gone]
-    has_excuse = all(getattr(loss, "window", True) is not None for loss in excuses)
+    has_excuse = all(getattr(loss, "excusing_window", True) is not None for loss in excuses)
     broken = is_promise_broken(history.plan.promises.dirty_reads, is_excused=has_excuse)
     group = f"reads of writes that were later lost, answered by {node_name(read.node)}"
     example = f"{read.key} with {', '.join(map(str, sorted(gone)[:3]))}"

@@ -7,15 +7,15 @@ from ..bug_searches import BugSearch
 
 #: Three members, a fast network and many requests.
 THREE_MEMBER_OPTIONS: Final[Mapping[str, object]] = {
-    "sizes": (3,),
+    "shard_sizes": (3,),
     "spares": 0,
     "latency_ms": 1,
     "jitter_ms": 0,
     "loss_percent": 0,
     "clock_skew_ppm": 0,
     "read_leases": True,
-    "copy_ms": 0,
-    "pause_between_ms": 20,
+    "full_sync_ms": 0,
+    "request_interval_ms": 20,
     "write_share": 0.5,
     "fault_interval_ms": 700,
     "fault_length_ms": 2_000,
@@ -23,19 +23,22 @@ THREE_MEMBER_OPTIONS: Final[Mapping[str, object]] = {
 #: Two members and a witness.
 WITNESS_OPTIONS: Final[Mapping[str, object]] = {
     **THREE_MEMBER_OPTIONS,
-    "sizes": (2,),
+    "shard_sizes": (2,),
     "has_witness": True,
     "faults": ("kill", "isolate", "pair-partition", "pause"),
 }
 #: One fault at a time, after which the shard must respond again quickly.
-SINGLE_FAULT_OPTIONS: Final[Mapping[str, object]] = {"patience_ms": 3_000, "fault_length_ms": 4_000}
+SINGLE_FAULT_OPTIONS: Final[Mapping[str, object]] = {
+    "reply_deadline_ms": 3_000,
+    "fault_length_ms": 4_000,
+}
 #: One graceful shutdown at a time, during which no request may block for long.
 ROLLING_RESTART_OPTIONS: Final[Mapping[str, object]] = {
     **WITNESS_OPTIONS,
     "faults": ("stop",),
-    "patience_ms": 1_500,
+    "reply_deadline_ms": 1_500,
     "fault_length_ms": 300,
-    "wait_limit_ms": 100,
+    "reply_hold_limit_ms": 100,
 }
 #: Clients rarely write, so a partitioned replica doesn't fall behind immediately.
 READ_HEAVY_OPTIONS: Final[Mapping[str, object]] = {**THREE_MEMBER_OPTIONS, "write_share": 0.002}
@@ -43,7 +46,7 @@ READ_HEAVY_OPTIONS: Final[Mapping[str, object]] = {**THREE_MEMBER_OPTIONS, "writ
 WRITE_HEAVY_OPTIONS: Final[Mapping[str, object]] = {
     **THREE_MEMBER_OPTIONS,
     "client_count": 20,
-    "pause_between_ms": 1_000,
+    "request_interval_ms": 1_000,
     "write_share": 1.0,
 }
 
@@ -98,8 +101,8 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
         100,
         {
             **THREE_MEMBER_OPTIONS,
-            "copy_ms": 3_000,
-            "copy_share": 1.0,
+            "full_sync_ms": 3_000,
+            "full_sync_probability": 1.0,
             "faults": ("isolate", "kill"),
         },
     ),
@@ -108,9 +111,9 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
         100,
         {
             **THREE_MEMBER_OPTIONS,
-            "copy_ms": 3_000,
-            "copy_share": 1.0,
-            "leaves_one": True,
+            "full_sync_ms": 3_000,
+            "full_sync_probability": 1.0,
+            "keeps_one_member_down": True,
             "faults": ("isolate", "kill"),
         },
     ),
@@ -156,7 +159,9 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
     ),
     "stop_unannounced": BugSearch("prompt", 100, ROLLING_RESTART_OPTIONS),
     "wait_for_syncing_member": BugSearch(
-        "prompt", 100, {**ROLLING_RESTART_OPTIONS, "copy_ms": 300, "copy_share": 1.0}
+        "prompt",
+        100,
+        {**ROLLING_RESTART_OPTIONS, "full_sync_ms": 300, "full_sync_probability": 1.0},
     ),
     "bypass_witness_on_stop": BugSearch(
         "complete",
@@ -166,14 +171,18 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
     "notify_before_handover_commits": BugSearch(
         "owner",
         100,
-        {**THREE_MEMBER_OPTIONS, "sizes": (3, 2), "faults": ("move-slots", "isolate", "kill")},
+        {
+            **THREE_MEMBER_OPTIONS,
+            "shard_sizes": (3, 2),
+            "faults": ("move-slots", "isolate", "kill"),
+        },
     ),
     "apply_duplicate_handover": BugSearch(
         "alive",
         100,
         {
             **THREE_MEMBER_OPTIONS,
-            "sizes": (3, 2),
+            "shard_sizes": (3, 2),
             "faults": ("move-slots", "move-slots", "isolate"),
         },
     ),

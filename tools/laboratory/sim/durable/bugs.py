@@ -84,7 +84,9 @@ def commit_old_terms(replace: PatchFunction) -> None:
     """Commit entries of earlier terms before the new term's record has a quorum (Raft,
     figure 8).
     """
-    replace(leader.may_commit, lambda turn, offset: turn.primary_state.opened_at is not None)
+    replace(
+        leader.may_commit, lambda turn, offset: turn.primary_state.term_start_offset is not None
+    )
 
 
 def count_live_members(replace: PatchFunction) -> None:
@@ -190,7 +192,11 @@ def answer_dirty_reads(replace: PatchFunction) -> None:
 
 def read_before_new_term_commits(replace: PatchFunction) -> None:
     """Let a new primary answer reads before it has confirmed that its log is the latest."""
-    replace(replies.required_commit_offset, lambda writes, hashes: writes.of(hashes), only_in=node)
+    replace(
+        replies.required_commit_offset,
+        lambda writes, hashes: writes.latest_offset_for(hashes),
+        only_in=node,
+    )
 
 
 def forget_held_replies(replace: PatchFunction) -> None:
@@ -211,7 +217,7 @@ def witness_forgets_leading_node(replace: PatchFunction) -> None:
     witness_state_words = encoding.encode_witness_state
     replace(
         witness_state_words,
-        lambda witness_state: witness_state_words(evolve(witness_state, ahead=None)),
+        lambda witness_state: witness_state_words(evolve(witness_state, ahead_node_id=None)),
         only_in=node,
     )
 

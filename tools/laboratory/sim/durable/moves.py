@@ -63,7 +63,7 @@ class _SlotMigration:
                 node.append(self.import_entry)
                 self.target_primary, self.import_end_offset = node, len(node.log)
                 self.term = node.member.state.term if node.member else 0
-                self.schedule_step("wait")
+                self.schedule_step("wait_for_import_commit")
                 return
         self.schedule_step("copy_keys")
 
@@ -77,9 +77,9 @@ class _SlotMigration:
         ):
             self.abort()
         elif member.commit_offset >= self.import_end_offset:
-            self.schedule_step("give")
+            self.schedule_step("hand_over_slots")
         else:
-            self.schedule_step("wait")
+            self.schedule_step("wait_for_import_commit")
 
     def hand_over_slots(self) -> None:
         """Hand the slots over to the target."""
@@ -92,7 +92,7 @@ class _SlotMigration:
         if refusal is None:
             source.paused_slots &= ~self.slot_mask
         else:
-            self.schedule_step("give")
+            self.schedule_step("hand_over_slots")
 
 
 def migrate_slots(

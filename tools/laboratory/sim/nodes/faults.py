@@ -192,7 +192,9 @@ class FaultInjector:
         """the wall clock jumps, and later jumps back"""
         node.wall_clock_offset_s = self.rng.choice([-60, -2, 2, 60])
         node.log_action(f"its clock is off by {node.wall_clock_offset_s} s")
-        self._schedule_fault_end(self.random_duration_s(), setattr, node, "clock_offset_s", 0.0)
+        self._schedule_fault_end(
+            self.random_duration_s(), setattr, node, "wall_clock_offset_s", 0.0
+        )
 
     @_register_fault
     def new_address(self, node: Node) -> None:

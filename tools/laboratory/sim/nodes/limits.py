@@ -20,9 +20,9 @@ from .cluster import Cluster
 
 #: For each limit, the small values that it can have instead of its default.
 _SMALL_VALUES_BY_LIMIT: Final = (
-    (exports, "PIECE_KEYS", (1, 4)),
-    (slot_transfer, "_DIRTY_FEW", (0,)),
-    (trimming, "_PORTION", (1,)),
+    (exports, "CHUNK_KEYS_MAX", (1, 4)),
+    (slot_transfer, "_DIRTY_KEYS_BEFORE_PAUSE_MAX", (0,)),
+    (trimming, "_KEYS_PER_UNLINK_MAX", (1,)),
     (primary_stream, "_READ_BYTES", (1024,)),
 )
 _COMPRESSED_BYTES_PER_PASS: Final = 1 << 16

@@ -92,7 +92,10 @@ def forget_node_immediately(replace: PatchFunction) -> None:
 
 def leave_before_in_sync(replace: PatchFunction) -> None:
     """Let a replica leave while its replacement is still syncing."""
-    replace(rules.is_surplus_node, lambda all_, shard, _: len(shard.members) > all_.shape.copies)
+    replace(
+        rules.is_surplus_node,
+        lambda all_, shard, _: len(shard.members) > all_.shape.nodes_per_shard,
+    )
 
 
 def move_to_shard_without_replicas(replace: PatchFunction) -> None:
@@ -219,10 +222,10 @@ def _make_bug_search(
 #: Each bug is detected by at least one of the seeds 0 to 199.
 BUG_SEARCHES: Final[dict[Callable[[PatchFunction], None], BugSearch]] = {
     form_cluster_by_majority: _make_bug_search(
-        "one", "restart-all", 1, lists_all=False, spare_count=0
+        "one", "restart-all", 1, dns_lists_down_nodes=False, spare_count=0
     ),
     form_cluster_despite_silent_addresses: _make_bug_search(
-        "one", "restart-all", 1, lists_all=True, spare_count=2
+        "one", "restart-all", 1, dns_lists_down_nodes=True, spare_count=2
     ),
     act_without_consent: _make_bug_search("turns", ""),
     # With high latency, the acting node misses that the shape has changed again.
@@ -233,17 +236,17 @@ BUG_SEARCHES: Final[dict[Callable[[PatchFunction], None], BugSearch]] = {
         shape=Shape(3, 1),
         spare_count=2,
         fault_count=20,
-        pauses_ms=(300, 500, 700),
+        fault_intervals_ms=(300, 500, 700),
         round_ms=100,
-        lag_ms=600,
-        late_percent=0,
-        copy_ms=0,
+        message_delay_ms=600,
+        late_tick_percent=0,
+        full_sync_ms=0,
     ),
     ignore_cluster_id: _make_bug_search("one", "foreign-node"),
-    shape_from_dns: _make_bug_search("still", "dns", 13, lists_all=True),
+    shape_from_dns: _make_bug_search("still", "dns", 13, dns_lists_down_nodes=True),
     shape_from_command_line: _make_bug_search("still", "shape restart", 13, fault_count=5),
     forget_node_immediately: _make_bug_search("still", "restart", 6),
-    leave_before_in_sync: _make_bug_search("kept", "shape", copy_ms=8_000),
+    leave_before_in_sync: _make_bug_search("kept", "shape", full_sync_ms=8_000),
     move_to_shard_without_replicas: _make_bug_search("kept", "shape", 27),
     reassign_slots_despite_aof: _make_bug_search(
         "kept", "restart outage", 21, shape=Shape(3, 0), has_aof=True, spare_count=2
@@ -263,7 +266,7 @@ BUG_SEARCHES: Final[dict[Callable[[PatchFunction], None], BugSearch]] = {
     ),
     keep_badly_placed_witness: _make_bug_search("members", "", is_durable=True, has_aof=True),
     ready_during_full_sync: _make_bug_search(
-        "ready", "rolling-restart", 2, copy_ms=15_000, shape=Shape(2, 1)
+        "ready", "rolling-restart", 2, full_sync_ms=15_000, shape=Shape(2, 1)
     ),
     hand_over_to_stopping: _make_bug_search("ready", "stop", shape=Shape(3, 2)),
     swap_without_gain: _make_bug_search("ends", "", 4, zone_count=2),

@@ -343,7 +343,7 @@ class Run:
         found = world.correct_dns_addresses()
         world.wrong_dns_addresses = [address for address in found if self._rng.random() < share]
         self._schedule_repair(
-            self._random_duration() + 5_000, partial(setattr, world, "wrong_addresses", None)
+            self._random_duration() + 5_000, partial(setattr, world, "wrong_dns_addresses", None)
         )
 
     def _foreign_node(self) -> None:

@@ -114,10 +114,10 @@ class TrioProcess(Process):
             return
         changed, self.changed_files = self.changed_files, []
         for file in changed:
-            if file.waiters:
-                pending = file.events()
-                for mask in [mask for mask in file.waiters if mask & pending]:
-                    self._runner.reschedule(file.waiters.pop(mask))
+            if file.waiting_tasks:
+                pending = file.pending_event_mask()
+                for mask in [mask for mask in file.waiting_tasks if mask & pending]:
+                    self._runner.reschedule(file.waiting_tasks.pop(mask))
 
     async def wait_readable(self, file: Pollable | int) -> None:
         await self._wait_for_file_event(file, READABLE)
