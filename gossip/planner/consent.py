@@ -9,7 +9,7 @@ Data safety never depends on this. It only avoids wasted work and steps that und
 
 from attrs import Factory, define
 
-from ...slots.planner.shape import Plan, Step
+from ...slots.planner.shape import NodeReport, Plan, Step, StepKind
 from ..messages import NodeId
 
 
@@ -50,3 +50,19 @@ def has_consent(current: ConsentRound, plan: Plan) -> bool:
     return len(ids & plan.voter_ids) >= plan.quorum and ids.issuperset(
         current.step.required_consent_ids
     )
+
+
+def may_proceed_without_consent(
+    step: Step, report: NodeReport, waited_ms: int, timeout_ms: int
+) -> bool:
+    """Return whether a step may proceed without consent after waiting for it.
+
+    Adding an empty node to a shard can't destroy data. Allowing it keeps a rolling upgrade going
+    even if two versions compute different plans.
+    """
+    is_harmless = (
+        step.kind is StepKind.REPLICATE
+        and len(step.required_consent_ids) == 1
+        and not report.has_keys
+    )
+    return is_harmless and waited_ms >= 2 * timeout_ms

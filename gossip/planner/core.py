@@ -7,7 +7,7 @@ of the node and the bus, send the status, plan, discover nodes, give consent, an
 from collections.abc import Callable, Collection
 from itertools import chain, compress, repeat
 from operator import ne
-from typing import Final, NamedTuple
+from typing import Final
 from zlib import crc32
 
 from ...slots.address import Address
@@ -21,13 +21,11 @@ from ...slots.planner.shape import (
     Plan,
     PlanState,
     Shape,
-    Step,
-    StepKind,
 )
 from ..epochs import MAX_EPOCH_INCREASE
 from ..inputs import LinkId
 from ..messages import NodeId
-from .consent import ConsentPromise, ConsentRound, has_consent
+from .consent import ConsentPromise, ConsentRound, has_consent, may_proceed_without_consent
 from .discovery import FAST_PROBE_INTERVAL_MS, IDLE_PROBE_INTERVAL_MS, Discovery
 from .host import LocalStatus, Peer, PlannerHost, Settings
 from .messages import (
@@ -42,6 +40,7 @@ from .messages import (
     Status,
     WhoIsSilent,
 )
+from .records import ManualChange, SkippedStep, StepAttempts
 
 #: How long planning is paused after a client changes the cluster manually.
 MANUAL_CHANGE_PAUSE_MS: Final = 600_000
@@ -55,44 +54,6 @@ _DISCOVERY_INTERVAL_MS: Final = 200
 _IDLE_SLEEP_MS: Final = 2_450
 _EMPTY_REPORT: Final = NodeReport()
 _IDLE_STATES: Final = (PlanState.DONE, PlanState.OFF)
-
-
-class _ManualChange(NamedTuple):
-    """A client's change, which pauses planning until a deadline or a new declaration."""
-
-    planning_paused_until: int
-    declaration: Declaration | None
-
-
-class _SkippedStep(NamedTuple):
-    """A kind of step that this node has given up on, and reports until a deadline."""
-
-    until: int
-    failed_step: FailedStep
-
-
-class _StepAttempts(NamedTuple):
-    """This node's consecutive attempts to perform a step."""
-
-    step: Step
-    attempt_count: int
-    last_at: int
-
-
-def may_proceed_without_consent(
-    step: Step, report: NodeReport, waited_ms: int, timeout_ms: int
-) -> bool:
-    """Return whether a step may proceed without consent after waiting for it.
-
-    Adding an empty node to a shard can't destroy data. Allowing it keeps a rolling upgrade going
-    even if two versions compute different plans.
-    """
-    is_harmless = (
-        step.kind is StepKind.REPLICATE
-        and len(step.required_consent_ids) == 1
-        and not report.has_keys
-    )
-    return is_harmless and waited_ms >= 2 * timeout_ms
 
 
 class Planner:
@@ -132,13 +93,13 @@ class Planner:
         self._new_links: list[LinkId] = []
         #: The new links from nodes that aren't in a shard, and may have just joined.
         self._new_spare_links: list[LinkId] = []
-        self._manual_change: _ManualChange | None = None
-        self._skipped_step: _SkippedStep | None = None
+        self._manual_change: ManualChange | None = None
+        self._skipped_step: SkippedStep | None = None
         # Steps.
         self._proposals: dict[NodeId, tuple[int, Proposal]] = {}
         self._consent_round: ConsentRound | None = None
         self._step_planned_at = now
-        self._step_attempts: _StepAttempts | None = None
+        self._step_attempts: StepAttempts | None = None
 
     # ---- operators ----
 
@@ -169,7 +130,7 @@ class Planner:
 
     def on_manual_change(self, now: int) -> None:
         """Pause planning because a client changed slots, roles or members on this node."""
-        self._manual_change = _ManualChange(now + MANUAL_CHANGE_PAUSE_MS, self.declaration)
+        self._manual_change = ManualChange(now + MANUAL_CHANGE_PAUSE_MS, self.declaration)
 
     def warnings(self) -> list[str]:
         declaration = self.declaration
@@ -552,7 +513,7 @@ class Planner:
             failed_step = FailedStep(step.kind, host.last_step_failure())
             self._step_attempts, self._skipped_step = (
                 None,
-                _SkippedStep(now + SKIP_FAILED_STEP_MS, failed_step),
+                SkippedStep(now + SKIP_FAILED_STEP_MS, failed_step),
             )
             return False
         if self._consent_round is None or now - self._consent_round.sent_at > timeout_ms // 2:
@@ -568,7 +529,7 @@ class Planner:
             )
         ):
             return False
-        self._step_attempts = _StepAttempts(step, count + 1, now)
+        self._step_attempts = StepAttempts(step, count + 1, now)
         host.execute_step(step, self.plan.reason)
         return True
 

@@ -123,10 +123,10 @@ def _encode_arguments(args: Sequence[bytes]) -> bytes:
 
 
 def encode_dataset_as_commands(
-    keyspace: Keyspace, functions: Sequence[bytes] = (), *, piece_bytes: int = 1 << 16
+    keyspace: Keyspace, functions: Sequence[bytes] = (), *, chunk_bytes: int = 1 << 16
 ) -> Iterator[bytes]:
     """Yield the entire dataset as commands. The data must not change during iteration."""
-    return encode_dataset(keyspace, CommandLayout(functions), None, piece_bytes)
+    return encode_dataset(keyspace, CommandLayout(functions), None, chunk_bytes)
 
 
 def commands_to_replace_key(

@@ -17,12 +17,11 @@ from ...gossip import commands
 from ...gossip.epoch_reservations import EPOCH_IN_USE_ERROR
 from ..callbacks import do_nothing
 from ..cluster.cluster import Cluster
-from ..dispatch.chore_waits import ChoreWait
 from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
 from ..dispatch.holds import RequestHolds
-from ..dispatch.session import ClientFeature, Session, Wait
+from ..dispatch.session import Session
 from ..errors import CommandError
 from ..features.eviction import Eviction
 from ..features.maintenance import MaintenanceNotifier
@@ -32,54 +31,30 @@ from ..protocol_events import MigrationStepped
 from ..resp.encoder import OK
 from .checks import check_can_start_migration, check_importable, try_again_error
 from .exports import SlotExport
+from .import_sessions import ImportSessionFeature, ImportThrottleWait, close_after_next_request
 from .imports import SlotImport
-from .jobs import JobLog, JobState, MigrationDirection, SlotMigrationJob
+from .jobs import (
+    CANCELLED_MESSAGE,
+    DEMOTED_MESSAGE,
+    FLUSHED_MESSAGE,
+    SLOTS_NO_LONGER_OWNED_MESSAGE,
+    WRITES_PAUSED_MESSAGE,
+    JobEndedError,
+    JobLog,
+    JobState,
+    MigrationDirection,
+    SlotMigrationJob,
+)
 from .valkey import ValkeyImportHandler
 
 _MAX_FINISHED_JOBS: Final = 1000
 #: A source that has been silent for this long is considered lost.
 _SOURCE_TIMEOUT_MS: Final = 60_000
-FLUSHED_MESSAGE: Final = "Data was flushed"
-SLOTS_NO_LONGER_OWNED_MESSAGE: Final = "Slots are no longer owned by source node"
-DEMOTED_MESSAGE: Final = "The node is no longer a primary"
-WRITES_PAUSED_MESSAGE: Final = "Slots cannot change their owner while writes are paused"
-CANCELLED_MESSAGE: Final = "Cancelled by an operator"
 _HANDOVER_UNCONFIRMED_MESSAGE: Final = (
     "The target did not confirm that it took over the slots, so they stay on this node"
 )
 _AOF_FAILURE_MESSAGE: Final = "The target cannot write its AOF; see its log"
 _NO_SUCH_JOB: Final = CommandError(b"ERR No such slot migration job")
-
-
-class JobEndedError(Exception):
-    """The job has already ended for another reason."""
-
-
-class ImportSessionFeature(ClientFeature):
-    """Ties an import job to its session, so that the job fails if the session ends."""
-
-    # Otherwise, a slot with one large key could never be moved.
-    prevents_client_eviction = True
-
-    def __init__(self, migration: "SlotMigrationCoordinator", job: SlotMigrationJob) -> None:
-        self._migration = migration
-        self.job = job
-
-    def needs_gate(self, session: Session) -> bool:
-        """Return True, because the session may switch to a custom interpreter (see
-        `start_valkey_import`).
-        """
-        return True
-
-    def on_stop(self, session: Session) -> None:
-        """Fail the job when the connection to the source is lost."""
-        self._migration.fail(self.job, "Connection lost to source")
-
-
-class _ImportThrottleWait(Wait):
-    """Delays the next request of an import's source."""
-
-    buffered_input_max_bytes = ChoreWait.buffered_input_max_bytes
 
 
 class SlotTransport(Protocol):
@@ -461,7 +436,7 @@ class SlotMigrationCoordinator:
         self._imports[job] = SlotImport(self._context, self._eviction, slots)
         self._source_sessions[job] = session
         session.start_feature(ImportSessionFeature(self, job))
-        job.stop_callback = lambda: _close_after_next_request(session)
+        job.stop_callback = lambda: close_after_next_request(session)
         self._context.log.notice(
             f"Slot migration {name} of {job.ranges_text} from {source_id} started"
         )
@@ -509,7 +484,7 @@ class SlotMigrationCoordinator:
         """Return the reply to a source, or delay it while value compression is behind."""
         if job.has_ended or not (pause_ms := self._imports[job].throttle_delay_ms(args)):
             return reply
-        wait = _ImportThrottleWait(
+        wait = ImportThrottleWait(
             "paused", self._context.clock.now_ms + pause_ms, lambda: reply, do_nothing
         )
         return self._clients.park(session, wait)
@@ -608,9 +583,3 @@ class SlotMigrationCoordinator:
         if job is not None:
             self.fail(job, "The source restarted the migration")
         return JobState.FAILED.value
-
-
-def _close_after_next_request(session: Session) -> None:
-    """Close the connection after the source's next request, so that it receives an error."""
-    session.features.pop(ImportSessionFeature, None)
-    session.request_interceptor = lambda args: session.close(after_reply=True)

@@ -12,8 +12,14 @@ can't verify that its log contains all of their keys.
 from typing import Final
 
 from ..cluster.cluster import Cluster
-from .coordinator import DEMOTED_MESSAGE, SlotMigrationCoordinator
-from .jobs import JobState, MigrationDirection, SlotMigrationJob, slot_ranges_to_bitmask
+from .coordinator import SlotMigrationCoordinator
+from .jobs import (
+    DEMOTED_MESSAGE,
+    JobState,
+    MigrationDirection,
+    SlotMigrationJob,
+    slot_ranges_to_bitmask,
+)
 
 DURABILITY_MISMATCH_MESSAGE: Final = (
     "Slots cannot be migrated between a durable and a non-durable shard"

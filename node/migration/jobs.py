@@ -12,6 +12,15 @@ from ..callbacks import do_nothing
 #: How long a job retries a step that is refused temporarily. A node that is rejoining the cluster,
 #: or has just voted, refuses for up to 5 s.
 STEP_RETRY_TIMEOUT_MS: Final = 7000
+FLUSHED_MESSAGE: Final = "Data was flushed"
+SLOTS_NO_LONGER_OWNED_MESSAGE: Final = "Slots are no longer owned by source node"
+DEMOTED_MESSAGE: Final = "The node is no longer a primary"
+WRITES_PAUSED_MESSAGE: Final = "Slots cannot change their owner while writes are paused"
+CANCELLED_MESSAGE: Final = "Cancelled by an operator"
+
+
+class JobEndedError(Exception):
+    """The job has already ended for another reason."""
 
 
 class MigrationDirection(Enum):

@@ -17,13 +17,16 @@ from ..cluster.cluster import Cluster
 from ..dispatch.context import NodeContext
 from ..errors import CommandError
 from .checks import check_can_start_migration
-from .coordinator import (
+from .coordinator import SlotMigrationCoordinator
+from .jobs import (
     DEMOTED_MESSAGE,
     FLUSHED_MESSAGE,
     SLOTS_NO_LONGER_OWNED_MESSAGE,
-    SlotMigrationCoordinator,
+    JobState,
+    MigrationDirection,
+    SlotMigrationJob,
+    slot_ranges_to_bitmask,
 )
-from .jobs import JobState, MigrationDirection, SlotMigrationJob, slot_ranges_to_bitmask
 
 _MAX_FINISHED_TASKS: Final = 32
 _RETRY_MS: Final = 1000

@@ -11,8 +11,8 @@ from clustrio.tools.laboratory.chaos.plan import FaultPlan, Plan
 from clustrio.tools.laboratory.chaos.recorder import HistoryRecorder
 from clustrio.tools.local.cluster import LocalCluster, NodeLike
 from clustrio.tools.local.faults import Fault
+from clustrio.tools.local.links import CLIENTS_ENDPOINT_INDEX, LinkFaults
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.relay import CLIENTS_ENDPOINT_INDEX, LinkFaults
 
 from ..support.node_plans import make_node_plans
 from ..support.waiting import wait_for
@@ -24,7 +24,7 @@ class FakeRelay:
 
     rules: LinkFaults = Factory(lambda: LinkFaults(1))
 
-    def run(self, change: Callable[[LinkFaults], object]) -> None:
+    def update_link_faults(self, change: Callable[[LinkFaults], object]) -> None:
         change(self.rules)
 
 

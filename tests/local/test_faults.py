@@ -8,8 +8,8 @@ import pytest
 from clustrio import Fault, LocalCluster, LocalServerError, Server, WaitTimeoutError
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.common.wire import CallError, LocalConnection
+from clustrio.tools.local.links import LinkDelay
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.relay import LinkDelay
 
 from .clusters import new_cluster
 

@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.local.ports import ReservedClusterPorts, listen
-from clustrio.tools.local.relay import (
+from clustrio.tools.local.links import (
     CLIENTS_ENDPOINT_INDEX,
     RETRANSMISSION_MS,
     LinkDelay,
     LinkFaults,
-    Relay,
 )
+from clustrio.tools.local.ports import ReservedClusterPorts, listen
+from clustrio.tools.local.relay import Relay
 from clustrio.tools.local.shape import plan_nodes
 
 from ..support.waiting import wait_for

@@ -41,12 +41,13 @@ from .engine import (
 from .errors import LocalServerError, NodeStartError, PortInUseError
 from .faults import Fault
 from .internal_options import DEFAULT_INTERNAL_OPTIONS, InternalOptions
+from .links import CLIENTS_ENDPOINT_INDEX, EndpointPair, LinkDelay, LinkFaults
 from .migration import count_keys, current_node_id, migrate_slots_atomically, move_keys
 from .node import Node
 from .off_loop import run_in_worker_thread
 from .ports import ReservedClusterPorts
 from .redis_py import import_redis_class
-from .relay import CLIENTS_ENDPOINT_INDEX, EndpointPair, LinkDelay, LinkFaults, Relay
+from .relay import Relay
 from .saved_cluster import (
     check_not_running,
     load_saved_shape,

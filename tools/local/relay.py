@@ -14,30 +14,25 @@
 """
 
 import contextlib
-import random
 import re
 import socket
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from functools import partial
 from typing import Final, TypeVar
 
 import trio
-from attrs import Factory, define, frozen
 
 from ...gossip.signing import INITIAL_PROOF_BYTES, MAGIC, NONCE_BYTES
 from ...node.platforms.clocks import monotonic
 from .background_gc import collecting_in_background
 from .errors import LocalServerError
+from .links import CLIENTS_ENDPOINT_INDEX, EndpointPair, Link, LinkDelay, LinkFaults
 from .ports import listen
 from .shape import HOST, NodePlan
 
-#: The endpoint index that represents clients, as opposed to a node.
-CLIENTS_ENDPOINT_INDEX: Final = -1
-#: The minimum delay before TCP retransmits.
-RETRANSMISSION_MS: Final = 200.0
 _CHUNK_BYTES: Final = 64 * 1024
 #: The position of the sender's ID in a bus packet.
 _SENDER_ID_SLICE: Final = slice(40, 80)
@@ -52,28 +47,6 @@ _RECENT_PACKET_COUNT: Final = 32
 _REPLICA_HANDSHAKE_BYTES_MAX: Final = 4096
 
 T = TypeVar("T")
-EndpointPair = tuple[int, int]
-
-
-@frozen
-class LinkDelay:
-    """The delay that a link adds to each chunk of data."""
-
-    latency_ms: float = 0.0
-    jitter_ms: float = 0.0
-    #: The fraction of chunks that are delayed by a retransmission.
-    loss_fraction: float = 0.0
-
-    def __attrs_post_init__(self) -> None:
-        values = (self.latency_ms, self.jitter_ms, self.loss_fraction)
-        if (
-            not all(isinstance(each, int | float) and each >= 0 for each in values)
-            or self.loss_fraction > 1
-        ):
-            raise LocalServerError(
-                "latency_ms and jitter_ms must be numbers that are not negative, and loss must be "
-                f"between 0 and 1; got {', '.join(map(repr, values))}"
-            )
 
 
 class _RealClock(trio.abc.Clock):
@@ -87,108 +60,6 @@ class _RealClock(trio.abc.Clock):
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
         return deadline - monotonic()
-
-
-@define(eq=False)
-class _LinkFault:
-    """A partition or a delay, and the links on which it hasn't been healed."""
-
-    pairs: set[EndpointPair]
-    #: None for a partition.
-    delay: LinkDelay | None
-
-
-class LinkFaults:
-    """The current faults of all links."""
-
-    def __init__(self, seed: int) -> None:
-        self.cut_links: set[EndpointPair] = set()
-        self.delay_by_link: dict[EndpointPair, LinkDelay] = {}
-        self._faults: list[_LinkFault] = []
-        self._rng = random.Random(f"links {seed}")
-        self._change_event = trio.Event()
-
-    def add(self, pairs: Iterable[EndpointPair], slowness: LinkDelay | None) -> Callable[[], None]:
-        """Delay links, or cut them if `slowness` is None. Return a function that undoes this.
-
-        That function leaves other faults on the same links in effect.
-        """
-        fault = _LinkFault(set(pairs), slowness)
-        self._faults.append(fault)
-        self._apply(fault)
-
-        def undo() -> None:
-            pairs, fault.pairs = fault.pairs, set()
-            self._clear(*((pairs, ()) if slowness is None else ((), pairs)))
-            for other in self._faults:
-                self._apply(other)
-
-        return undo
-
-    def _apply(self, fault: _LinkFault) -> None:
-        if fault.delay is None:
-            self.cut_links |= fault.pairs
-        else:
-            self.delay_by_link.update(dict.fromkeys(fault.pairs, fault.delay))
-
-    def _clear(self, cuts: Iterable[EndpointPair], slow: Iterable[EndpointPair]) -> None:
-        self.cut_links.difference_update(cuts)
-        for pair in slow:
-            self.delay_by_link.pop(pair, None)
-        self._faults = [fault for fault in self._faults if fault.pairs]
-
-    def heal(self, *, cuts: Iterable[EndpointPair] = (), slow: Iterable[EndpointPair] = ()) -> None:
-        """Remove partitions from the links in `cuts`, and delays from the links in `slow`."""
-        cuts, slow = set(cuts), set(slow)
-        for fault in self._faults:
-            fault.pairs -= cuts if fault.delay is None else slow
-        self._clear(cuts, slow)
-
-    def heal_all(self) -> None:
-        """Remove all faults."""
-        self.heal(cuts=self.cut_links, slow=self.delay_by_link)
-
-    def notify_waiters(self) -> None:
-        """Wake tasks that wait for a link."""
-        self._change_event.set()
-        self._change_event = trio.Event()
-
-    async def wait_until_open(self, link: "_Link", *, forward: bool) -> None:
-        """Wait until data can pass in this direction."""
-        while link.endpoint_pair(forward=forward) in self.cut_links:
-            await self._change_event.wait()
-
-    def delay_s(self, pair: EndpointPair) -> float:
-        """Return the delay for the next chunk of data on a link."""
-        slow = self.delay_by_link.get(pair)
-        if slow is None:
-            return 0.0
-        delay_ms = slow.latency_ms + slow.jitter_ms * self._rng.random()
-        if slow.loss_fraction and self._rng.random() < slow.loss_fraction:
-            delay_ms += RETRANSMISSION_MS
-        return delay_ms / 1000
-
-
-@define(eq=False)
-class _Link:
-    """A forwarded connection."""
-
-    server_index: int
-    is_bus: bool
-    client_index: int = CLIENTS_ENDPOINT_INDEX
-    is_sender_identified: bool = False
-    initial_bytes: bytes = b""
-    cancel_scope: trio.CancelScope = Factory(trio.CancelScope)
-    #: The relay's client-side and server-side sockets, once they are connected.
-    client_stream: trio.SocketStream | None = None
-    server_stream: trio.SocketStream | None = None
-
-    def endpoint_pair(self, *, forward: bool) -> EndpointPair:
-        return (
-            (self.client_index, self.server_index)
-            if forward
-            else (self.server_index, self.client_index)
-        )
 
 
 class Relay:
@@ -208,7 +79,7 @@ class Relay:
         #: The number of connections to the nodes' client ports so far.
         self.connection_count = 0
         self._listeners: dict[int, list[trio.socket.SocketType]] = {}
-        self._links: set[_Link] = set()
+        self._links: set[Link] = set()
         #: The nodes behind a rejecting firewall.
         self._firewalled_nodes: set[int] = set()
         #: The nodes whose connections are all refused, including those of clients.
@@ -389,7 +260,7 @@ class Relay:
                 )
 
     async def _relay_connection(self, front: trio.SocketStream, target: int, index: int) -> None:
-        link = _Link(
+        link = Link(
             index, is_bus=target == self._node_plans[index].ports.bus_port, client_stream=front
         )
         self._links.add(link)
@@ -400,7 +271,7 @@ class Relay:
         self._links.remove(link)
 
     async def _relay_adopted(self, to_client: socket.socket, to_node: socket.socket) -> None:
-        link = _Link(0, is_bus=False, is_sender_identified=True)
+        link = Link(0, is_bus=False, is_sender_identified=True)
         front = trio.SocketStream(trio.socket.from_stdlib_socket(to_client))
         back = trio.SocketStream(trio.socket.from_stdlib_socket(to_node))
         async with front, back:
@@ -411,7 +282,7 @@ class Relay:
                 with contextlib.suppress(OSError):
                     front.socket.shutdown(socket.SHUT_RDWR)
 
-    def _close_if_rejected(self, link: _Link) -> None:
+    def _close_if_rejected(self, link: Link) -> None:
         if self._unreachable_nodes & {link.client_index, link.server_index}:
             link.cancel_scope.cancel()
         if link.client_index == CLIENTS_ENDPOINT_INDEX or not self._firewalled_nodes & {
@@ -434,9 +305,7 @@ class Relay:
                 )
         link.cancel_scope.cancel()
 
-    async def _connect_and_forward(
-        self, front: trio.SocketStream, target: int, link: _Link
-    ) -> None:
+    async def _connect_and_forward(self, front: trio.SocketStream, target: int, link: Link) -> None:
         async with front:
             try:
                 data = await self._read_bus_sender(front, link) if link.is_bus else b""
@@ -457,7 +326,7 @@ class Relay:
                 await self._forward_both_directions(link, front, back)
 
     async def _forward_both_directions(
-        self, link: _Link, front: trio.SocketStream, back: trio.SocketStream
+        self, link: Link, front: trio.SocketStream, back: trio.SocketStream
     ) -> None:
         """Forward data in both directions until the link is closed."""
         async with trio.open_nursery() as nursery:
@@ -466,7 +335,7 @@ class Relay:
             )
             await _DirectionForwarder(self, link, back, front, forward=False).run(nursery)
 
-    async def _read_bus_sender(self, front: trio.SocketStream, link: _Link) -> bytes:
+    async def _read_bus_sender(self, front: trio.SocketStream, link: Link) -> bytes:
         """Read enough of a bus link to identify the sender, unless the link is signed."""
         data = b""
         while len(data) < _SENDER_ID_SLICE.stop:
@@ -483,7 +352,7 @@ class Relay:
         self._close_if_rejected(link)
         return data
 
-    async def _buffer_during_partition(self, front: trio.SocketStream, link: _Link) -> bytes | None:
+    async def _buffer_during_partition(self, front: trio.SocketStream, link: Link) -> bytes | None:
         """Buffer a client's data during a partition. Return None if the client disconnects.
 
         A real partition prevents connections from being established, so the server must never see
@@ -508,7 +377,7 @@ class Relay:
                     nursery.cancel_scope.cancel()
         return None if has_disconnected else held
 
-    def identify_sender(self, link: _Link, data: bytes) -> None:
+    def identify_sender(self, link: Link, data: bytes) -> None:
         """Detect whether a client is a replica, or which node has opened a signed bus link."""
         link.initial_bytes += data[:_REPLICA_HANDSHAKE_BYTES_MAX]
         if link.is_bus:
@@ -537,7 +406,7 @@ class _DirectionForwarder:
     def __init__(
         self,
         relay: Relay,
-        link: _Link,
+        link: Link,
         source: trio.SocketStream,
         target: trio.SocketStream,
         *,

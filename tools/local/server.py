@@ -35,8 +35,9 @@ if TYPE_CHECKING:
     from redis import Redis
     from redis.asyncio import Redis as AsyncioRedis
 
+    from .links import LinkDelay
     from .node_server import EmbeddableServer
-    from .relay import LinkDelay, Relay
+    from .relay import Relay
     from .scripted import ScriptedReplies
     from .threads import NodeThread
 
@@ -348,7 +349,8 @@ class Server:
         jitter_ms: the upper bound of an additional random delay.
         loss: the probability of packet loss, from 0 to 1, simulated as a retransmission delay.
         """
-        from .relay import LinkDelay, Relay
+        from .links import LinkDelay
+        from .relay import Relay
 
         self._require_started()
         delay = LinkDelay(latency_ms, jitter_ms, loss)

@@ -153,7 +153,7 @@ cdef class DictionaryUsage:
         memcpy(FRAME + FRAME_HEADERS, block.at, block.size)
         if zstd.decompress_usingDDict(DECOMPRESSION_CONTEXT, PyBytes_AS_STRING(value), size, FRAME,
                                       FRAME_HEADERS + block.size, self.decompression_dict) != size:
-            raise RuntimeError("a compressed value in memory is damaged")
+            raise RuntimeError("a compressed value in memory is corrupt")
         return value
 
 

@@ -187,7 +187,7 @@ cdef class GeoSearch:
     cdef double _distance_inside(self, Position position) noexcept:
         """Return a position's distance from the center, or -1 if it is outside the area."""
         cdef double radius = self.width * self.unit_meters, up, meters
-        cdef Position beside
+        cdef Position same_latitude
         if self.shape == CIRCLE:
             up = latitude_distance(self.middle.latitude, position.latitude)
             # Cheaply reject most positions by latitude alone, with a margin for rounding errors.
@@ -196,10 +196,10 @@ cdef class GeoSearch:
             meters = distance(self.middle, position)
             return -1 if meters > radius else meters
         if self.shape == BOX:
-            beside = Position(self.middle.longitude, position.latitude)
+            same_latitude = Position(self.middle.longitude, position.latitude)
             if (latitude_distance(
                     position.latitude, self.middle.latitude) > self.height * self.unit_meters / 2
-                    or distance(position, beside) > radius / 2):
+                    or distance(position, same_latitude) > radius / 2):
                 return -1
         return distance(self.middle, position)
 

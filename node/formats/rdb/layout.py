@@ -55,16 +55,16 @@ def encode_dataset(
     keyspace: Keyspace,
     layout: SnapshotLayout,
     slots: Collection[int] | None = None,
-    piece_bytes: int = 1 << 16,
+    chunk_bytes: int = 1 << 16,
     keys: Container[bytes] | None = None,
 ) -> Iterator[bytes]:
-    """Yield a file in pieces of about `piece_bytes`. `slots` and `keys` restrict its keys."""
+    """Yield a file in chunks of about `chunk_bytes`. `slots` and `keys` restrict its keys."""
     parts: list[bytes] = []
     size = 0
-    for part in _encode_dataset_chunks(keyspace, layout, slots, piece_bytes, keys):
+    for part in _encode_dataset_chunks(keyspace, layout, slots, chunk_bytes, keys):
         parts.append(part)
         size += len(part)
-        if size >= piece_bytes:
+        if size >= chunk_bytes:
             chunk, parts, size = b"".join(parts), [], 0
             layout.update_checksum(chunk)
             yield chunk

@@ -164,7 +164,7 @@ def encode_snapshot_chunks(
     checksum: bool = True,
     functions: Sequence[bytes] = (),
     slots: Collection[int] | None = None,
-    piece_bytes: int = 1 << 16,
+    chunk_bytes: int = 1 << 16,
 ) -> Iterator[bytes]:
     """Yield an RDB file with all keys, or the keys in `slots`.
 
@@ -173,4 +173,4 @@ def encode_snapshot_chunks(
     layout = RdbLayout(
         metadata, dialect=dialect, compress=compress, checksum=checksum, functions=functions
     )
-    return encode_dataset(keyspace, layout, slots, piece_bytes)
+    return encode_dataset(keyspace, layout, slots, chunk_bytes)

@@ -24,10 +24,16 @@ from ...errors import SYNTAX_ERROR
 from ...formats.rdb import RdbDialect
 from ...machine import Machine
 from ...migration.checks import migration_unavailable_reason
-from ...migration.coordinator import WRITES_PAUSED_MESSAGE, JobEndedError, SlotMigrationCoordinator
+from ...migration.coordinator import SlotMigrationCoordinator
 from ...migration.exports import CHUNK_SCALE_WHILE_PAUSED, SlotExport
 from ...migration.handover import DURABILITY_MISMATCH_MESSAGE, DurableHandovers
-from ...migration.jobs import JobState, MigrationDirection, SlotMigrationJob
+from ...migration.jobs import (
+    WRITES_PAUSED_MESSAGE,
+    JobEndedError,
+    JobState,
+    MigrationDirection,
+    SlotMigrationJob,
+)
 from ...platforms import clocks
 from ...replication.replica import MYID_UNAVAILABLE_ERRORS
 from ...scripting.functions import Functions

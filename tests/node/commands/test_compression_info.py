@@ -12,7 +12,7 @@ from ...support.memory_node import MemoryNode, info
 KEYS_PER_TYPE = 600
 #: Every value contains this text, so the dictionary does too.
 SENSITIVE_TEXT = "the private address of a customer"
-COMPRESSION_COUNTERS = ("trainings", "rounds", "compressions", "expansions")
+COMPRESSION_COUNTERS = ("trainings", "rounds", "compressions", "decompressions")
 COMPRESSION_TIMERS = ("train_seconds", "compress_seconds", "expand_seconds")
 
 

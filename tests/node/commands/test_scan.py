@@ -51,14 +51,14 @@ def node() -> MemoryNode:
         ("{t}*", [b"{t}1"]),
     ],
 )
-@pytest.mark.parametrize("with_lifetimes", [False, True])
+@pytest.mark.parametrize("with_ttls", [False, True])
 def test_keys_and_scan_match_return_unexpired_keys_matching_pattern(
-    node: MemoryNode, pattern: str, expected: list[bytes], with_lifetimes: bool
+    node: MemoryNode, pattern: str, expected: list[bytes], with_ttls: bool
 ) -> None:
     db = node.session.db
     for key in (b"", b"a", b"ab", b"abc", b"{t}1", b"*", b"dead", b"abdead"):
         db.set(key, b"v")
-        if with_lifetimes:
+        if with_ttls:
             db.expire_at(key, db.clock.now_ms + 100)
     for key in (b"dead", b"abdead"):
         db.expire_at(key, db.clock.now_ms - 1)

@@ -96,7 +96,7 @@ def test_rdb_strings_round_trip_through_core_and_python_readers(
         random = Random(f"{seed} {number} {access_metric}")
         keyspace = random_keyspace(random, access_metric)
         data = b"".join(
-            encode_snapshot_chunks(keyspace, RdbMetadata(), compress=compress, piece_bytes=500)
+            encode_snapshot_chunks(keyspace, RdbMetadata(), compress=compress, chunk_bytes=500)
         )
         found = load_snapshot(
             KeyspaceSink, data, access_metric, random.choice((1, 7, 999, 1 << 20))

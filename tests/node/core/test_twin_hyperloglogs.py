@@ -22,16 +22,16 @@ def _expected_pfadd_result(
 
 
 @pytest.mark.parametrize("limit", [0, 40, 3000, 100_000])
-@pytest.mark.parametrize("is_damaged", [False, True])
+@pytest.mark.parametrize("is_corrupt", [False, True])
 def test_pfadd_stores_same_bytes_in_compiled_and_pure_core(
-    seed: int, limit: int, is_damaged: bool
+    seed: int, limit: int, is_corrupt: bool
 ) -> None:
     rng, node = Random(f"{seed} {limit}"), MemoryNode(hll_sparse_max_bytes=limit)
     node.set_effect_recording(False)
     effects = node.machine.keyspace.effects
     value: bytes | None = None
     for _ in range(150):
-        if is_damaged and rng.random() < 0.3:
+        if is_corrupt and rng.random() < 0.3:
             # Random sparse opcodes, which often cover too few or too many registers.
             kinds = (b"\x80", b"\x81", b"\0", b"\x47\xff", rng.randbytes(1))
             runs = rng.choices(kinds, k=rng.randrange(80))

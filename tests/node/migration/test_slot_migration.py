@@ -10,9 +10,8 @@ import pytest
 from clustrio.gossip import commands as ask
 from clustrio.node.dispatch.context import NodeContext
 from clustrio.node.dispatch.holds import RequestHolds
-from clustrio.node.migration.coordinator import JobEndedError
 from clustrio.node.migration.exports import CHUNK_KEYS_MAX
-from clustrio.node.migration.jobs import JobState, MigrationDirection
+from clustrio.node.migration.jobs import JobEndedError, JobState, MigrationDirection
 from clustrio.node.persistence.status import AOF_BUFFER_MAX_BYTES
 
 from ...support.memory_node import CommandArg, Failure

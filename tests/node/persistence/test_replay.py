@@ -159,7 +159,7 @@ def test_replaying_aof_rewrite_commands_recreates_dataset() -> None:
     node.call("SET", "far", "away")
     other = MemoryNode()
     runner = other.machine.parts.construct(CommandReplayer, ClientKind.NORMAL)
-    data = b"".join(encode_dataset_as_commands(node.machine.keyspace, piece_bytes=100))
+    data = b"".join(encode_dataset_as_commands(node.machine.keyspace, chunk_bytes=100))
     for args in AofReader().feed(data):
         runner.apply(args)
     assert not runner.failed_count

@@ -174,7 +174,7 @@ def test_aof_rewrite_emits_large_value_in_small_chunks(node: MemoryNode, name: s
     else:
         node.call("SET", "k", b"".join(elements))
     node.call("EXPIRE", "k", 1000)
-    chunks = [*encode_dataset_as_commands(node.machine.keyspace, piece_bytes=1)]
+    chunks = [*encode_dataset_as_commands(node.machine.keyspace, chunk_bytes=1)]
     assert max(map(len, chunks)) < 100_000
     other, reader = MemoryNode(), AofReader()
     for chunk in chunks:

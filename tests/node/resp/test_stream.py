@@ -201,7 +201,7 @@ def test_split_inline_handles_quotes_escapes_and_whitespace(
 
 
 @pytest.mark.parametrize(
-    ("piece", "word_count"),
+    ("fragment", "word_count"),
     [
         (b'"\\"', None),
         (b"'\\'", None),
@@ -213,12 +213,12 @@ def test_split_inline_handles_quotes_escapes_and_whitespace(
     ],
 )
 def test_split_inline_is_not_quadratic_on_adversarial_input(
-    piece: bytes, word_count: int | None
+    fragment: bytes, word_count: int | None
 ) -> None:
     """A quadratic implementation would take minutes on any of these inputs."""
-    args = split_inline(b"'x' " + piece * 20_000 + b"'")
+    args = split_inline(b"'x' " + fragment * 20_000 + b"'")
     assert args is None
-    args = split_inline(piece * 20_000)
+    args = split_inline(fragment * 20_000)
     assert word_count == (None if args is None else len(args))
 
 

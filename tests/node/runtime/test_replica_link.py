@@ -295,12 +295,12 @@ async def test_lowering_replica_link_timeout_applies_to_pending_read() -> None:
     ours, _theirs = trio.testing.memory_stream_pair()
     wire = replica_link._PrimaryConnection(ours, 3600)
 
-    async def lose_patience() -> None:
+    async def read_until_timeout() -> None:
         with pytest.raises(trio.TooSlowError):
             await wire.read_chunk()
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(lose_patience)
+        nursery.start_soon(read_until_timeout)
         await trio.testing.wait_all_tasks_blocked()
         wire.set_timeout(0)
 

@@ -29,7 +29,7 @@ class LinkLostAtGrant:
         elif data == valkey.encode_control_message(valkey.FAILOVER_GRANTED):
             raise LinkLostError(CONNECTION_LOST_MESSAGE)
 
-    async def receive_step(self) -> bytes:
+    async def receive_control_message(self) -> bytes:
         return await self._received.receive()
 
 

@@ -12,7 +12,7 @@ SLOT = key_slot(b"b")
 
 
 @pytest.mark.parametrize("base", ["commands", "full sync"])
-def test_failed_import_keys_are_deleted_even_if_aof_base_lacks_own_node_id(
+def test_failed_import_keys_are_deleted_even_if_aof_base_is_missing_own_node_id(
     simulate: SimulatedClusterFactory, base: str
 ) -> None:
     preamble = "no" if base == "commands" else "yes"

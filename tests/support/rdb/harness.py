@@ -90,23 +90,23 @@ class FunctionRecordingSink(KeyspaceSink):
         self.functions.append(code)
 
 
-def load_snapshot(data: bytes, piece_bytes: int = 1 << 20, **options: Any) -> FunctionRecordingSink:
+def load_snapshot(data: bytes, chunk_bytes: int = 1 << 20, **options: Any) -> FunctionRecordingSink:
     """Load a snapshot into a new keyspace, which is available as the `keyspace` of the returned
     sink.
     """
     keyspace = new_keyspace()
     sink = FunctionRecordingSink(keyspace)
-    read_snapshot_in_chunks(data, sink, piece_bytes, **options)
+    read_snapshot_in_chunks(data, sink, chunk_bytes, **options)
     return sink
 
 
 def read_snapshot_in_chunks(
-    data: bytes, sink: SnapshotSink, piece_bytes: int = 1 << 20, **options: Any
+    data: bytes, sink: SnapshotSink, chunk_bytes: int = 1 << 20, **options: Any
 ) -> None:
     """Feed a snapshot to a reader in chunks, and check that the reader consumes all of it."""
     reader = SnapshotReader(ReadOptions(**options), sink)
-    for start in range(0, len(data), piece_bytes):
-        reader.feed(data[start : start + piece_bytes])
+    for start in range(0, len(data), chunk_bytes):
+        reader.feed(data[start : start + chunk_bytes])
     reader.finish()
     assert reader.trailing_data == b""
     assert reader.consumed_bytes == len(data)

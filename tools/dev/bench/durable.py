@@ -149,7 +149,7 @@ def measure(rounds: int, scale: float) -> list[Comparison]:
             for cluster, name in ((plain, "Clustrio"), (real, "redis-server"), (own, "durable"))
         )
 
-        def beside(
+        def compare_with(
             other: Primary, name: str, run: Callable[[Primary], BenchmarkStats]
         ) -> Comparison:
             print(name, file=sys.stderr, flush=True)
@@ -168,11 +168,11 @@ def measure(rounds: int, scale: float) -> list[Comparison]:
         )
         reads = partial(_measure_reads_during_writes, scale=scale)
         found = [
-            beside(without, "SET, mode off", sets(1, 100_000)),
-            beside(without, "SET -P 16, mode off", sets(16, 600_000)),
-            beside(waiting, "SET -c 1, WAIT 1", one),
-            beside(waiting, "SET -P 16, WAIT 1", many),
-            beside(without, "GET beside writers, mode off", reads),
+            compare_with(without, "SET, mode off", sets(1, 100_000)),
+            compare_with(without, "SET -P 16, mode off", sets(16, 600_000)),
+            compare_with(waiting, "SET -c 1, WAIT 1", one),
+            compare_with(waiting, "SET -P 16, WAIT 1", many),
+            compare_with(without, "GET beside writers, mode off", reads),
         ]
     times_s, timeout_s = [_measure_failover_s() for _ in range(2 * rounds)], _NODE_TIMEOUT_MS / 1000
     return found + [

@@ -53,7 +53,11 @@ _CHECKED_SUFFIXES: Final = (
 )
 _CHECKED_FILE_NAMES: Final = ("Makefile", "cluster.conf.example")
 #: These files quote the phrases in order to detect them.
-_EXEMPT_PATHS: Final = ("tools/dev/check/terminology.py", "tests/test_tidy.py")
+_EXEMPT_PATHS: Final = (
+    "tools/dev/check/terminology.py",
+    "tools/dev/check/words.py",
+    "tests/test_tidy.py",
+)
 _QUOTED_NAME: Final = re.compile(r"`[^`]*`")
 
 

@@ -15,8 +15,8 @@ from typing import Final, TypeVar
 from ...common.wire import CallError
 from ...local.cluster import CLIENTS_PARTITION_SIDE, LocalCluster
 from ...local.errors import LocalServerError
+from ...local.links import EndpointPair
 from ...local.node import Node
-from ...local.relay import EndpointPair
 from ...local.shape import slot_ranges
 from .history import FaultSpan
 from .plan import FAULT_DEFAULTS, FaultPlan, Plan

@@ -76,11 +76,11 @@ def draw_faults(canvas: Canvas, faults: Sequence[Fault]) -> Callable[[], None]:
 
 def _draw_label(canvas: Canvas, fault: Fault, right: float) -> None:
     """Label a fault with the longest name that fits inside its bar, or else next to it."""
-    inside, beside = canvas.x_for_time(fault.start_ms) + 4, canvas.x_for_time(fault.end_ms) + 4
+    inside, outside = canvas.x_for_time(fault.start_ms) + 4, canvas.x_for_time(fault.end_ms) + 4
     positions = (
-        (inside, beside - 4, fault.label_candidates),
-        (beside, right, fault.label_candidates),
-        (inside, beside - 4, (fault.fallback_label,)),
+        (inside, outside - 4, fault.label_candidates),
+        (outside, right, fault.label_candidates),
+        (inside, outside - 4, (fault.fallback_label,)),
     )
     for x, end, names in positions:
         for label in names:

@@ -137,8 +137,8 @@ def test_interrupted_snapshot_reader_is_freed_without_garbage_collector() -> Non
         gc.enable()
 
 
-@pytest.mark.parametrize("piece_bytes", [4999, 65_536])
-def test_aof_reader_reads_large_command_in_chunks(piece_bytes: int) -> None:
+@pytest.mark.parametrize("chunk_bytes", [4999, 65_536])
+def test_aof_reader_reads_large_command_in_chunks(chunk_bytes: int) -> None:
     large = [b"RPUSH", b"k", b"x" * 600_000, b"", *[b"y"] * 20_000]
     commands = [[b"SELECT", b"0"], large, [b"PING"]]
     data = b"".join(map(encode_command, commands))
@@ -146,8 +146,8 @@ def test_aof_reader_reads_large_command_in_chunks(piece_bytes: int) -> None:
 
     def read(data: bytes) -> tuple[list[list[bytes]], int, int]:
         reader, found = AofReader(), []
-        for offset in range(0, len(data), piece_bytes):
-            found += reader.feed(data[offset : offset + piece_bytes])
+        for offset in range(0, len(data), chunk_bytes):
+            found += reader.feed(data[offset : offset + chunk_bytes])
         while more := reader.finish():
             found += more
         return found, reader.last_command_end_offset, reader.incomplete_command_bytes

@@ -83,10 +83,10 @@ class RecordingSink(SnapshotSink):
 
 
 def read_events(
-    data: bytes, piece_bytes: int = 1 << 20, **options: object
+    data: bytes, chunk_bytes: int = 1 << 20, **options: object
 ) -> list[tuple[object, ...]]:
     recorder = RecordingSink()
-    read_snapshot_in_chunks(data, recorder, piece_bytes, **options)
+    read_snapshot_in_chunks(data, recorder, chunk_bytes, **options)
     return recorder.events
 
 
@@ -121,9 +121,9 @@ EXPECTED_EVENTS = [
 ]
 
 
-@pytest.mark.parametrize("piece_bytes", [1, 2, 3, 7, 50, 10_000])
-def test_snapshot_reader_reports_same_events_for_any_chunk_size(piece_bytes: int) -> None:
-    assert read_events(SNAPSHOT_WITH_ALL_OPCODES, piece_bytes) == EXPECTED_EVENTS
+@pytest.mark.parametrize("chunk_bytes", [1, 2, 3, 7, 50, 10_000])
+def test_snapshot_reader_reports_same_events_for_any_chunk_size(chunk_bytes: int) -> None:
+    assert read_events(SNAPSHOT_WITH_ALL_OPCODES, chunk_bytes) == EXPECTED_EVENTS
 
 
 def test_snapshot_reader_keeps_bytes_after_end_as_remainder() -> None:
@@ -233,10 +233,10 @@ def test_random_keyspace_round_trips_through_snapshot(seed: int) -> None:
     keyspace = random_keyspace(seed, 60)
     chunks = list(
         encode_snapshot_chunks(
-            keyspace, RdbMetadata(5), compress=bool(seed % 2), piece_bytes=1 << 12
+            keyspace, RdbMetadata(5), compress=bool(seed % 2), chunk_bytes=1 << 12
         )
     )
-    sink = load_snapshot(b"".join(chunks), piece_bytes=1 + 997 * (seed % 5))
+    sink = load_snapshot(b"".join(chunks), chunk_bytes=1 + 997 * (seed % 5))
     assert data_digest(sink.keyspace) == data_digest(keyspace)
     for database in keyspace.existing_databases():
         other = sink.keyspace.database(database.index)
@@ -256,7 +256,7 @@ def test_write_snapshot_yields_chunks_of_about_requested_size() -> None:
     database = keyspace.database(0)
     for number in range(5000):
         database.set(b"key:%012d" % number, b"x" * 40)
-    chunks = list(encode_snapshot_chunks(keyspace, RdbMetadata(), piece_bytes=10_000))
+    chunks = list(encode_snapshot_chunks(keyspace, RdbMetadata(), chunk_bytes=10_000))
     assert all(9_900 < len(chunk) < 10_100 for chunk in chunks[2:-3])
 
 

@@ -194,7 +194,7 @@ def undo_manual_slot_moves(replace: PatchFunction) -> None:
 
 def empty_node_waits_for_consent(replace: PatchFunction) -> None:
     """Make an empty node wait for consent from nodes that compute a different plan."""
-    replace(core.may_proceed_without_consent, always_false)
+    replace(consent.may_proceed_without_consent, always_false)
 
 
 def ignore_primaries_per_zone(replace: PatchFunction) -> None:

@@ -93,7 +93,8 @@ class Run:
             world.write_to_served_slots()
             kind = rng.choice(kinds)
             world.log_line(f"** {kind}")
-            getattr(self, "_shape_change" if kind == "shape" else f"_{kind.replace('-', '_')}")()
+            name = "shape_change" if kind == "shape" else kind.replace("-", "_")
+            getattr(self, f"_inject_{name}")()
             world.checks.last_fault_at = world.now
             world.checks.may_have_forgotten_manual_move |= kind != "manual-move"
         while self._scheduled_repairs:
@@ -263,13 +264,13 @@ class Run:
         node.is_saving = True
         self._schedule_repair(save_ms, end)
 
-    def _restart(self) -> None:
+    def _inject_restart(self) -> None:
         for node in self._random_running_nodes(2):
             if self._rng.random() < 0.3:
                 self._run_sigterm_handover(node)
             self._take_down(node, self._random_duration())
 
-    def _stop(self) -> None:
+    def _inject_stop(self) -> None:
         is_undisturbed = not self._scheduled_repairs and self.world.are_all_in_state(PlanState.DONE)
         for replica in self._random_running_nodes(4):
             if (primary := replica.maybe_primary()) is not None:
@@ -279,7 +280,7 @@ class Run:
                 self._save_data_and_exit(primary, 0)
                 return
 
-    def _rolling_restart(self) -> None:
+    def _inject_rolling_restart(self) -> None:
         world = self.world
         while self._scheduled_repairs:
             self._run_round()
@@ -305,11 +306,11 @@ class Run:
             self._run_round()
         return False
 
-    def _wipe(self) -> None:
+    def _inject_wipe(self) -> None:
         for node in self._random_running_nodes(3):
             self._take_down(node, self._random_duration(), wipes=True)
 
-    def _wipe_successor(self) -> None:
+    def _inject_wipe_successor(self) -> None:
         world = self.world
         for node in [each for each in world.nodes.values() if each.is_up and each.myself.slots][:1]:
             self._take_down(node, 15_000)
@@ -319,26 +320,26 @@ class Run:
                 if other.is_up and not other.myself.slots.is_disjoint(node.myself.slots):
                     self._take_down(other, 0, wipes=True)
 
-    def _restart_all(self) -> None:
+    def _inject_restart_all(self) -> None:
         share = self._rng.choice((0, 0, 0.3, 0.8, 1))
         for node in [node for node in self.world.nodes.values() if node.is_up]:
             duration_ms = self._rng.choice((0, 1_000, 5_000))
             self._take_down(node, duration_ms, wipes=self._rng.random() < share)
 
-    def _zone_outage(self) -> None:
+    def _inject_zone_outage(self) -> None:
         duration_ms = self._random_duration()
         for first in self._random_running_nodes(1):
             for node in list(self.world.nodes.values()):
                 if node.is_up and node.place.zone == first.place.zone:
                     self._take_down(node, duration_ms)
 
-    def _partition(self) -> None:
+    def _inject_partition(self) -> None:
         cut_off = self._random_running_nodes(len(self.world.nodes) * 2 // 3)
         self.world.log_line(f"** cut off: {' '.join(node.name for node in cut_off)}")
         self.world.set_partition(cut_off)
         self._schedule_repair(self._random_duration(), partial(self.world.set_partition, []))
 
-    def _dns(self) -> None:
+    def _inject_dns(self) -> None:
         world, share = self.world, self._rng.choice((0, 0.5, 0.8, 1))
         found = world.correct_dns_addresses()
         world.wrong_dns_addresses = [address for address in found if self._rng.random() < share]
@@ -346,7 +347,7 @@ class Run:
             self._random_duration() + 5_000, partial(setattr, world, "wrong_dns_addresses", None)
         )
 
-    def _foreign_node(self) -> None:
+    def _inject_foreign_node(self) -> None:
         world, address = self.world, NO_ADDRESS
         if not world.are_all_in_state(PlanState.DONE):
             return
@@ -369,7 +370,7 @@ class Run:
                 world.checks.may_move_slots = world.checks.may_full_sync = True
                 world.checks.manual_move_at, world.checks.last_fault_at = None, world.now
 
-    def _shape_change(self) -> None:
+    def _inject_shape_change(self) -> None:
         world = self.world
         self._target_shape = random_shape(self._rng)
         self._has_always_had_replicas &= self._target_shape.replicas > 0
@@ -386,7 +387,7 @@ class Run:
                 world.remove_node(number)
             world.checks.may_full_sync = True
 
-    def _manual_move(self) -> None:
+    def _inject_manual_move(self) -> None:
         world = self.world
         owners = [node for node in world.nodes.values() if len(node.myself.slots) > 1]
         if (
@@ -407,7 +408,7 @@ class Run:
             )
             world.checks.may_move_slots = world.checks.may_full_sync = True
 
-    def _mixed_versions(self) -> None:
+    def _inject_mixed_versions(self) -> None:
         world = self.world
         if (
             self._scheduled_repairs
