@@ -67,7 +67,7 @@ def _reply_cached_estimate(call: Call) -> None:
     "PFCOUNT key...",
     "readonly may_replicate",
     (key_range_spec(1, "RW", "ACCESS", notes="The estimate is cached in the value"),),
-    at_once=_reply_cached_estimate,
+    fast_path=_reply_cached_estimate,
 )
 @since("2.8.9", "O(1) for one key, where the estimate is cached; O(N) for N keys")
 def pfcount(session: Session, args: list[bytes]) -> bytes:

@@ -314,7 +314,7 @@ def _blpop_fast_path(call: Call) -> None:
 
 
 @command(
-    "BLPOP key... timeout", "write blocking", _BLOCKING_POP_KEY_SPECS, at_once=_blpop_fast_path
+    "BLPOP key... timeout", "write blocking", _BLOCKING_POP_KEY_SPECS, fast_path=_blpop_fast_path
 )
 @since("2.0.0", "O(N) in the number of keys")
 def blpop(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
@@ -329,7 +329,7 @@ def _brpop_fast_path(call: Call) -> None:
 
 
 @command(
-    "BRPOP key... timeout", "write blocking", _BLOCKING_POP_KEY_SPECS, at_once=_brpop_fast_path
+    "BRPOP key... timeout", "write blocking", _BLOCKING_POP_KEY_SPECS, fast_path=_brpop_fast_path
 )
 @since("2.0.0", "O(N) in the number of keys")
 def brpop(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
@@ -346,7 +346,7 @@ def _blmpop_fast_path(call: Call) -> None:
     "BLMPOP timeout numkeys key... where:oneof(LEFT|RIGHT) [COUNT count]",
     "write blocking",
     (keynum_spec(2, "RW", "ACCESS", "DELETE"),),
-    at_once=_blmpop_fast_path,
+    fast_path=_blmpop_fast_path,
 )
 @since("7.0.0", "O(N+M) in the number of keys and of elements returned")
 def blmpop(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
@@ -368,7 +368,7 @@ def _blmove_fast_path(call: Call) -> None:
     f"BLMOVE source:key destination:key {_DIRECTIONS_SYNTAX} timeout",
     "write denyoom blocking",
     _MOVE_KEY_SPECS,
-    at_once=_blmove_fast_path,
+    fast_path=_blmove_fast_path,
 )
 @since("6.2.0")
 def blmove(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
@@ -390,7 +390,7 @@ def _brpoplpush_fast_path(call: Call) -> None:
     "BRPOPLPUSH source:key destination:key timeout",
     "write denyoom blocking",
     _MOVE_KEY_SPECS,
-    at_once=_brpoplpush_fast_path,
+    fast_path=_brpoplpush_fast_path,
 )
 @since("2.2.0", deprecated=("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments"))
 def brpoplpush(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
@@ -409,7 +409,7 @@ def _blmovem_fast_path(call: Call) -> None:
     f"BLMOVEM source:key destination:key {_DIRECTIONS_SYNTAX} timeout {_MOVE_COUNT_SYNTAX}",
     "write denyoom blocking",
     _MOVE_KEY_SPECS,
-    at_once=_blmovem_fast_path,
+    fast_path=_blmovem_fast_path,
 )
 @since("8.10.0", "O(N) in the number of elements moved")
 def blmovem(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:

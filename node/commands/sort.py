@@ -196,7 +196,7 @@ def _sort_ro_in_core(call: Call) -> None:
     (_SOURCE_KEY_SPEC, _PATTERN_KEY_SPEC, _STORE_KEY_SPEC),
     categories="set sortedset list dangerous",
     bare=True,
-    at_once=_sort_in_core,
+    fast_path=_sort_in_core,
 )
 @since("1.0.0", "O(N+M*log(M)) for N elements of which M are returned")
 def sort(session: Session, args: list[bytes], gate: Gate) -> bytes:
@@ -211,7 +211,7 @@ def sort(session: Session, args: list[bytes], gate: Gate) -> bytes:
     (_SOURCE_KEY_SPEC, _PATTERN_KEY_SPEC),
     categories="set sortedset list dangerous",
     bare=True,
-    at_once=_sort_ro_in_core,
+    fast_path=_sort_ro_in_core,
 )
 @since("7.0.0", "O(N+M*log(M)) for N elements of which M are returned")
 def sort_ro(session: Session, args: list[bytes], gate: Gate) -> bytes:

@@ -451,7 +451,7 @@ def _xread_fast_path(call: Call) -> None:
     "streams:block(STREAMS key... id...)",
     "readonly blocking",
     (keyword_key_spec("STREAMS", 1, FindRange(-1, 1, 2), "RO", "ACCESS"),),
-    at_once=_xread_fast_path,
+    fast_path=_xread_fast_path,
 )
 @since("5.0.0", "O(N) in the number of entries returned")
 def xread(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
@@ -472,7 +472,7 @@ def _xreadgroup_fast_path(call: Call) -> None:
     "streams:block(STREAMS key... id...)",
     "write blocking",
     (keyword_key_spec("STREAMS", 4, FindRange(-1, 1, 2), "RO", "ACCESS"),),
-    at_once=_xreadgroup_fast_path,
+    fast_path=_xreadgroup_fast_path,
 )
 @since("5.0.0", "O(N) in the number of entries returned")
 def xreadgroup(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:

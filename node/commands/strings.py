@@ -122,7 +122,11 @@ def _get_if_key_cached(call: Call) -> None:
 
 
 @command(
-    "GET key", "readonly fast", READ_KEY, if_found=_get_if_key_cached, traits=READS_STRING_TRAITS
+    "GET key",
+    "readonly fast",
+    READ_KEY,
+    hit_fast_path=_get_if_key_cached,
+    traits=READS_STRING_TRAITS,
 )
 @since("1.0.0")
 @in_core
@@ -164,7 +168,7 @@ def _set_unless_old_value_uncached(call: Call) -> None:
         ),
     ),
     access=_key_access_of_set,
-    if_found=_set_unless_old_value_uncached,
+    hit_fast_path=_set_unless_old_value_uncached,
     traits=EDITS_STRING_TRAITS,
     needs_value=_set_needs_existing_value,
 )
@@ -437,7 +441,7 @@ def _mget_if_all_keys_cached(call: Call) -> None:
     "MGET key...",
     "readonly fast",
     (key_range_spec(1, "RO", "ACCESS"),),
-    if_found=_mget_if_all_keys_cached,
+    hit_fast_path=_mget_if_all_keys_cached,
     traits=READS_STRING_TRAITS,
 )
 @since("1.0.0", "O(N), N keys", tips="request_policy:multi_shard")

@@ -301,7 +301,7 @@ def _bzpopmin_fast_path(call: Call) -> None:
     "BZPOPMIN key... timeout",
     "write fast blocking",
     _BLOCKING_POP_KEY_SPECS,
-    at_once=_bzpopmin_fast_path,
+    fast_path=_bzpopmin_fast_path,
 )
 @since("5.0.0", "O(log(N))")
 def bzpopmin(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
@@ -319,7 +319,7 @@ def _bzpopmax_fast_path(call: Call) -> None:
     "BZPOPMAX key... timeout",
     "write fast blocking",
     _BLOCKING_POP_KEY_SPECS,
-    at_once=_bzpopmax_fast_path,
+    fast_path=_bzpopmax_fast_path,
 )
 @since("5.0.0", "O(log(N))")
 def bzpopmax(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
@@ -337,7 +337,7 @@ def _bzmpop_fast_path(call: Call) -> None:
     "write blocking",
     (keynum_spec(2, "RW", "ACCESS", "DELETE"),),
     arity=-5,
-    at_once=_bzmpop_fast_path,
+    fast_path=_bzmpop_fast_path,
 )
 @since("7.0.0", "O(K)+O(M*log(N)), K keys, M members taken")
 def bzmpop(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
@@ -359,7 +359,7 @@ def _bzmove_fast_path(call: Call) -> None:
     "BZMOVE source:key destination:key where:oneof(MIN|MAX) timeout [COUNT count]",
     "write denyoom blocking",
     _MOVE_KEY_SPECS,
-    at_once=_bzmove_fast_path,
+    fast_path=_bzmove_fast_path,
 )
 @since("8.12.0", "O(K*(log(N)+log(M))), K members moved")
 def bzmove(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:

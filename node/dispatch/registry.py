@@ -356,8 +356,8 @@ def command(
     group: str = "",
     arity: int | None = None,
     categories: str = "",
-    at_once: CoreCommand | None = None,
-    if_found: CoreCommand | None = None,
+    fast_path: CoreCommand | None = None,
+    hit_fast_path: CoreCommand | None = None,
     variant: VariantSelector | None = None,
     traits: Sequence[Trait] = (),
     access: Callable[[Sequence[bytes]], int] | None = None,
@@ -377,8 +377,8 @@ def command(
         length.
     categories: ACL categories to add to the ones implied by the group and flags, or to remove
         (`-read`).
-    at_once: An implementation that the core tries first. The function is only called if it fails or
-        doesn't reply.
+    fast_path: An implementation that the core tries first. The function is only called if it fails
+        or doesn't reply.
     bare: If true, the command doesn't get an ACL category from its group.
     table: The command table to add to, for other servers.
     """
@@ -387,8 +387,8 @@ def command(
         assert function.__doc__, f"{syntax} needs a docstring"
         documentation = _PENDING_DOCUMENTATION.pop(function)
         own_flags = parse_flags(flags)
-        in_core = function if isinstance(function, CoreCommand) else at_once
-        for each in filter(None, (in_core, if_found)):
+        in_core = function if isinstance(function, CoreCommand) else fast_path
+        for each in filter(None, (in_core, hit_fast_path)):
             each.is_write = Flag.WRITE in own_flags
         name, _, args = syntax.partition(" ")
         top = _DECLARED_COMMANDS if table is None else table
@@ -414,7 +414,7 @@ def command(
             categories=_derive_acl_categories(own_group, own_flags, categories, bare=bare),
             function=function,
             core_implementation=in_core,
-            cache_hit_fast_path=if_found,
+            cache_hit_fast_path=hit_fast_path,
             deprecated=documentation.deprecated,
             variant_selector=variant,
             traits=frozenset(traits) | (frozenset() if parent is None else parent.traits),

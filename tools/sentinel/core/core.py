@@ -132,7 +132,7 @@ def _evaluate_primary(turn: SentinelTurn, primary: Primary) -> None:
     was_down = primary.sdown_since is not None
     failure.check_subjectively_down(turn, primary)
     if primary.sdown_since is not None and not was_down:
-        failure.ask_peers_if_down(turn, primary, at_once=True)
+        failure.ask_peers_if_down(turn, primary, immediately=True)
         for replica in primary.replicas.values():
             # Replica selection needs current replication offsets.
             links.request_info(turn, replica)

@@ -91,7 +91,7 @@ def start(turn: SentinelTurn, primary: Primary, *, is_forced: bool = False) -> N
     turn.emit_instance_event(LogLevel.WARNING, "+try-failover", primary)
     primary.expected_leader_id = ""
     vote(turn, primary, epoch, state.my_id)
-    ask_peers_if_down(turn, primary, at_once=True)
+    ask_peers_if_down(turn, primary, immediately=True)
     turn.mark_for_evaluation(primary)
 
 

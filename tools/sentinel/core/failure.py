@@ -92,7 +92,7 @@ def check_objectively_down(turn: SentinelTurn, primary: Primary) -> None:
         turn.emit_instance_event(LogLevel.WARNING, "-odown", primary)
 
 
-def ask_peers_if_down(turn: SentinelTurn, primary: Primary, *, at_once: bool = False) -> None:
+def ask_peers_if_down(turn: SentinelTurn, primary: Primary, *, immediately: bool = False) -> None:
     """Ask the other sentinels whether the primary is down and, in an election, for votes."""
     now, failover, period = turn.now, primary.failover, turn.state.timings.ask_period
     is_election = failover is not None and failover.stage is FailoverStage.ELECTION
@@ -105,7 +105,7 @@ def ask_peers_if_down(turn: SentinelTurn, primary: Primary, *, at_once: bool = F
         is_answered = peer.down_reply_received_at >= peer.down_query_sent_at
         urgent_ms = min(period, _PEER_DOWN_POLL_INTERVAL_MS)
         wait_ms = urgent_ms if is_answered and is_urgent else period
-        if at_once or now - peer.down_query_sent_at >= wait_ms:
+        if immediately or now - peer.down_query_sent_at >= wait_ms:
             _send_is_master_down(turn, primary, peer)
         turn.schedule_tick(peer.down_query_sent_at + wait_ms)
 
